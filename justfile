@@ -13,6 +13,9 @@ operator := "--manifest-path " + quote(justfile_directory() / "examples/operator
 target_dir := '--target-dir "${CARGO_TARGET_DIR:-target}"'
 kvorum := '"${CARGO_TARGET_DIR:-target}/debug/kvorum"'
 
+# Tests that fail on purpose must not replace the saved failures of your own projects.
+export KVORUM_FAILURES := justfile_directory() / "target/failures"
+
 # Run the lints for Rust and the README's tests. Do this before each submission.
 check: fmt lint features doc deny test
 

@@ -30,6 +30,7 @@ use super::cli::line::{Line, Mistake, Request, Words};
 use super::cli::test_cluster::{self, COMMANDS, Mode, flags, help, runs};
 use super::cli::{completion, history, kubernetes, snapshot, state, top};
 use super::failure::{EXIT_ERROR, Failure};
+use super::kubernetes::writes::{audit, failure};
 use super::kubernetes::{controller_manager, in_cluster};
 use super::terminal::command_line;
 use super::{etcdctl, etcdutl};
@@ -92,6 +93,15 @@ fn definition() -> clap::Command {
     Command::command().subcommands([etcdctl::definition(), etcdutl::definition()])
 }
 
+/// The commands that only kvorum and its packages use, with their functions.
+type Helper = ([&'static str; 2], fn(&[OsString]) -> Result<String, Failure>);
+const HELPERS: [Helper; 4] = [
+    (audit::WORDS, audit::run),
+    (controller_manager::WORDS, controller_manager::run),
+    (failure::WORDS, failure::run),
+    (in_cluster::WORDS, |words| in_cluster::run(words).map(|()| String::new())),
+];
+
 /// Returns the output of a command, or `None` if the command line starts a server.
 pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
     if let [word, command @ ..] = arguments
@@ -100,14 +110,9 @@ pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> 
         return Some(etcdctl::job::supervise(command).map(|()| String::new()));
     }
     if let Some((words, rest)) = arguments.split_first_chunk()
-        && *words == controller_manager::WORDS.map(OsString::from)
+        && let Some((_, run)) = HELPERS.iter().find(|(own, _)| *words == own.map(OsString::from))
     {
-        return Some(controller_manager::run(rest));
-    }
-    if let Some((words, rest)) = arguments.split_first_chunk()
-        && *words == in_cluster::WORDS.map(OsString::from)
-    {
-        return Some(in_cluster::run(rest).map(|()| String::new()));
+        return Some(run(rest));
     }
     // etcd's tools find their own commands, because a flag such as --prefix has no value there.
     let program = Command::command().subcommands([ETCDCTL, ETCDUTL].map(clap::Command::new));

@@ -163,7 +163,7 @@ fn the_commands_print_what_differs_and_what_they_did() {
     put("a/log/2", "2");
     put("b", "2");
     let expected = "~ a/Secrets/db\n    value: (hidden) -> (hidden)\n- a/gone\n+ a/new\\x1b\n\
-                    ~ a/widget (Widget shop/lamp, last written by second)\n    .spec.sizes[1]: 1 -> 2\n";
+                    ~ a/widget (Widget shop/lamp)\n    .spec.sizes[1]: 1 -> 2\n";
     assert_eq!(on(&server, "state diff f"), (1, expected.to_owned()));
     let (code, printed) = on(&server, "-w json state diff f");
     assert!(

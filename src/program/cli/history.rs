@@ -1,4 +1,5 @@
-//! `kvorum history KEY`: the versions that are not compacted, with their differences.
+//! `kvorum history KEY`: the versions that are not compacted, with their differences. In a control plane, the API server
+//! adds the fields of built-in objects, and its audit log the writers.
 
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,7 +12,6 @@ use kvorum::config::parse_int;
 use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
-use kvorum::saved_state::Change;
 use kvorum_member::pb::rpc;
 use serde_json::Value;
 
@@ -21,7 +21,11 @@ use super::client::Client;
 use super::connection::Connection;
 use super::keys::{Changes, Found, Pages, revision_of};
 use super::state::Secrets;
+use crate::program::kubernetes::admission::login::Login;
+use crate::program::kubernetes::writes::objects::Objects;
+use crate::program::kubernetes::writes::writers::{Write, Writers};
 use crate::program::stdout;
+use crate::program::terminal::without_escapes;
 
 #[derive(Args)]
 pub(crate) struct Flags {
@@ -45,37 +49,73 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failure> {
     let key = Bytes::copy_from_slice(arguments.only("give one argument: the key")?.as_bytes());
     let range = if flags.prefix { prefix_range(key) } else { (key, Bytes::new()) };
-    let is_json = flags.format.is_json();
     let client = Client::new(&flags.connection)?;
-    let mut is_empty = true;
-    let mut print = |revision: i64, previous: Option<&KeyValue>, current: Option<KeyValue>| {
-        is_empty = false;
-        let change = Change::between(previous, current, flags.secrets.show_secrets);
-        let text = match is_json.then(|| change.to_json()) {
-            Some(Value::Object(mut fields)) => {
-                fields.insert("revision".to_owned(), revision.into());
-                format!("{}\n", Value::Object(fields))
-            }
-            _ => format!("revision {revision}: {change}"),
-        };
-        stdout::write_next(text.as_bytes())
-    };
-    client.block_on(list(&client, range, flags.rev.max(1), &mut print))?;
-    if is_empty {
+    let login = Login::find();
+    let api_server = login.as_ref().map(Login::client).transpose().map_err(Failure::new)?;
+    let objects = api_server.as_ref().map(|client| Objects::new(client, None));
+    let mut printer = Printer { flags, login, objects, writers: None, is_empty: true };
+    client.block_on(list(&client, range, flags.rev.max(1), &mut printer))?;
+    if printer.is_empty {
         let hint = if flags.prefix { "" } else { ". For the keys below a prefix, add --prefix" };
         let _ = writeln!(io::stderr(), "No revisions found{hint}");
     }
     Ok(String::new())
 }
 
-/// Gets a revision, the version before it, and the version that it wrote.
-type Print<'a> = &'a mut dyn FnMut(i64, Option<&KeyValue>, Option<KeyValue>) -> Result<(), Failure>;
+struct Printer<'a> {
+    flags: &'a Flags,
+    /// These three exist only in a control plane.
+    login: Option<Login>,
+    objects: Option<Objects<'a>>,
+    writers: Option<Writers>,
+    is_empty: bool,
+}
+
+impl Printer<'_> {
+    /// Prints a revision, with the version before it and the version that it wrote.
+    async fn print(
+        &mut self,
+        revision: i64,
+        mut previous: Option<KeyValue>,
+        mut current: Option<KeyValue>,
+    ) -> Result<(), Failure> {
+        // The log is read after the last revision was chosen, so it has all requests. An opened snapshot has no log.
+        if std::mem::take(&mut self.is_empty) {
+            self.writers = self.login.as_ref().and_then(|login| Writers::read(&login.audit()).ok());
+        }
+        if let Some(objects) =
+            self.objects.as_mut().filter(|_| previous.is_some() && current.is_some())
+        {
+            objects.convert([(&mut previous, revision - 1), (&mut current, revision)]).await;
+        }
+        let write =
+            Write::new(revision, previous.as_ref(), current, self.flags.secrets.show_secrets);
+        let writer = self.writers.as_ref().and_then(|writers| writers.name(&write));
+        let text = match self.flags.format.is_json().then(|| write.change.to_json()) {
+            Some(Value::Object(mut fields)) => {
+                fields.insert("revision".to_owned(), revision.into());
+                fields.extend(writer.map(|writer| ("writer".to_owned(), writer.into())));
+                format!("{}\n", Value::Object(fields))
+            }
+            _ => {
+                let by = writer
+                    .map(|writer| format!(" by {}", without_escapes(&writer).replace('\n', " ")));
+                format!("revision {revision}: {}", write.change).replacen(
+                    '\n',
+                    &(by.unwrap_or_default() + "\n"),
+                    1,
+                )
+            }
+        };
+        stdout::write_next(text.as_bytes())
+    }
+}
 
 async fn list(
     client: &Client,
     range: (Bytes, Bytes),
     first: i64,
-    print: Print<'_>,
+    printer: &mut Printer<'_>,
 ) -> Result<(), Failure> {
     let (key, range_end) = range.clone();
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
@@ -108,7 +148,9 @@ async fn list(
                     writeln!(io::stderr(), "The changes before revision {oldest} are compacted");
                 let mut pages = Pages::new(range.clone(), oldest);
                 while let Some(page) = pages.next(client).await? {
-                    page.into_iter().try_for_each(|kv| print(kv.mod_revision, None, Some(kv)))?;
+                    for kv in page {
+                        printer.print(kv.mod_revision, None, Some(kv)).await?;
+                    }
                 }
                 changes = from(oldest + 1);
             }
@@ -116,9 +158,9 @@ async fn list(
                 for event in events {
                     let revision = revision_of(&event);
                     match event.r#type() {
-                        EventType::Put => print(revision, event.prev_kv.as_ref(), event.kv)?,
+                        EventType::Put => printer.print(revision, event.prev_kv, event.kv).await?,
                         EventType::Delete => {
-                            print(revision, event.prev_kv.or(event.kv).as_ref(), None)?
+                            printer.print(revision, event.prev_kv.or(event.kv), None).await?
                         }
                     }
                 }

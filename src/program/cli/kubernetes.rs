@@ -10,7 +10,7 @@ use super::Failure;
 use super::arguments::{Arguments, TextOrJson, filled, items};
 use super::test_cluster::flag_words;
 use super::test_cluster::flags::members;
-use crate::program::kubernetes::{self, Kubernetes, NODES_MAX, Name, Route};
+use crate::program::kubernetes::{self, Kubernetes, NODES_MAX, Name, Opened, Route};
 use crate::program::terminal::warn;
 
 /// The port on which controller-runtime serves webhooks.
@@ -56,13 +56,21 @@ pub(crate) struct Flags {
     /// Directory in which to keep the logs of kube-apiserver, the controller manager and the scheduler
     #[arg(long, value_name = "DIR", value_hint = AnyPath)]
     log_dir: Option<String>,
+    /// Show the cluster in a snapshot file, from a failed test or an etcd backup. Clients can only read, no controller
+    /// runs, and no webhook is called
+    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
+    open: Option<String>,
+    /// Show the cluster of --open as it was at this revision, such as that of a line in a failed test's output
+    #[arg(long, value_name = "REVISION", value_parser = parse_int)]
+    at: Option<i64>,
     #[command(flatten)]
     format: TextOrJson,
 }
 
 pub(crate) const DETAILS: &str = "COMMAND gets $KUBECONFIG, and has kubectl and kvorum in its $PATH. Without a COMMAND, \
     kvorum prints the environment variables in the format of --write-out. The exit code is that of COMMAND, or 125 if \
-    Kubernetes does not run.\n\n\
+    Kubernetes does not run. If COMMAND fails, kvorum prints its writes, and saves the cluster for --open in \
+    $KVORUM_FAILURES or ~/.cache/kvorum/failures.\n\n\
     Example:\n  kvorum kubernetes --nodes 1 -- helm install shop ./chart --wait";
 
 fn nodes(text: &str) -> Result<usize, Failure> {
@@ -126,6 +134,7 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
             .map_err(|error| Failure::usage(format!("--kubernetes-version: {error}")))?,
         members: flags.members,
         has_tls: flags.tls,
+        opened: opened(flags)?,
         has_controllers: flags.controllers || flags.nodes > 0,
         nodes: flags.nodes,
         webhooks: routes(&flags.webhook.join(","))?.into(),
@@ -138,6 +147,32 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
         command: arguments.positional.clone(),
     })?;
     Ok(String::new())
+}
+
+fn opened(flags: &Flags) -> Result<Option<Opened>, Failure> {
+    let Some(file) = &flags.open else {
+        return match flags.at {
+            Some(_) => Err(Failure::usage(
+                "--at is a revision of a snapshot file; name that file with --open",
+            )),
+            None => Ok(None),
+        };
+    };
+    let others = [
+        ("controllers", flags.controllers),
+        ("nodes", flags.nodes > 0),
+        ("members", flags.members > 1),
+        ("apply", !flags.apply.is_empty()),
+        ("webhook", !flags.webhook.is_empty()),
+        ("service-account", flags.service_account.is_some()),
+        ("write-out=json", flags.format.is_json()),
+    ];
+    match others.iter().find(|(_, is_given)| *is_given) {
+        Some((flag, _)) => Err(Failure::usage(format!(
+            "--open only shows a cluster, so it cannot have --{flag}; remove one of them"
+        ))),
+        None => Ok(Some(Opened { file: file.trim().into(), revision: flags.at })),
+    }
 }
 
 /// Reads `NAMESPACE/NAME`, or `NAMESPACE:NAME` as kubectl takes it.

@@ -12,17 +12,21 @@ use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use kvorum::saved_state::{Change, SavedState, Selection, Store};
+use kvorum::pb::mvccpb::KeyValue;
+use kvorum::saved_state::{Change, ChangeKind, SavedState, Selection, Store};
 use kvorum_member::pb::rpc;
 use kvorum_server::config::parse_duration;
+use kvorum_testing::saved_state::kubernetes::is_protobuf;
 use serde_json::{Value, json};
 
 use super::Failure;
 use super::arguments::{Arguments, TextOrJson};
-use super::client::Client;
+use super::client::{Client, decode};
 use super::connection::Connection;
 use crate::program::kubernetes::admission::login::Login;
 use crate::program::kubernetes::admission::{CRD_KEYS, Changes};
+use crate::program::kubernetes::writes::fields::with_each_new_value;
+use crate::program::kubernetes::writes::objects::Objects;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -255,9 +259,14 @@ fn reset(call: &Call<'_>, allows_other_cluster: bool, time: Duration) -> Result<
     }
     saved.read_marks(call.file);
     let reset = saved.reset_until_settled(&call.client, time);
-    let reset = call.client.block_on(reset).map_err(Failure::new)?;
+    let login = Login::find();
+    let reset = match &login {
+        Some(login) => call.client.block_on(login.audit().record_reset(&call.client, reset)),
+        None => call.client.block_on(reset),
+    };
+    let reset = reset.map_err(Failure::new)?;
     saved.write_marks(call.file);
-    if let Some(login) = Login::find() {
+    if let Some(login) = login {
         let changes = Changes::of_reset(&reset, &saved);
         call.client.block_on(login.wait_for(&changes)).map_err(Failure::new)?;
     }
@@ -274,8 +283,14 @@ fn diff(call: &Call<'_>, secrets: &Secrets) -> Result<String, Failure> {
     let text = |change: Change| {
         if call.is_json { change.to_json().to_string() } else { change.to_string() }
     };
-    let changes =
-        call.client.block_on(saved.diff_with(&call.client, text)).map_err(Failure::new)?;
+    let changes = match Login::find() {
+        Some(login) => {
+            let changes =
+                call.client.block_on(diff_of_objects(&saved, &call.client, &login, secrets))?;
+            changes.into_iter().map(text).collect()
+        }
+        None => call.client.block_on(saved.diff_with(&call.client, text)).map_err(Failure::new)?,
+    };
     call.warn_if(saved.key_count() == 0 && changes.is_empty());
     let output = if call.is_json {
         format!("{{\"changes\":[{}]}}\n", changes.join(","))
@@ -287,6 +302,31 @@ fn diff(call: &Call<'_>, secrets: &Secrets) -> Result<String, Failure> {
         return Ok(String::new());
     }
     Err(Failure::with_code("", EXIT_DIFFERS))
+}
+
+/// In a control plane, the API server tells the fields of built-in objects, until the saved revision is compacted.
+async fn diff_of_objects(
+    saved: &SavedState,
+    store: &Client,
+    login: &Login,
+    secrets: &Secrets,
+) -> Result<Vec<Change>, Failure> {
+    let mut changes = saved.diff(store).await.map_err(Failure::new)?.changes;
+    let api_server = login.client().map_err(Failure::new)?;
+    let mut objects = Objects::new(&api_server, None);
+    for change in changes.iter_mut().filter(|change| change.kind == ChangeKind::Changed) {
+        let mut previous = saved.get(&change.key).filter(|kv| is_protobuf(&kv.value)).cloned();
+        if previous.is_none() {
+            continue;
+        }
+        let request = RangeRequest { key: change.key.clone(), ..RangeRequest::default() };
+        let Some(kv) = store.send(rpc::RANGE, request).await?.kvs.pop() else { continue };
+        let kv: KeyValue = decode(kv)?;
+        let (revision, mut current) = (kv.mod_revision, Some(kv));
+        objects.convert([(&mut previous, saved.revision()), (&mut current, revision)]).await;
+        *change = with_each_new_value(revision, previous, current, secrets.show_secrets).change;
+    }
+    Ok(changes)
 }
 
 impl Store for Client {

@@ -51,7 +51,7 @@ pub(super) enum Error {
     Postponed,
 }
 
-pub(super) struct Client {
+pub(crate) struct Client {
     pub(super) address: SocketAddr,
     /// See [`Access::server_name`].
     pub(super) server_name: Option<&'static str>,

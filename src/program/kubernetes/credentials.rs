@@ -23,6 +23,8 @@ pub(super) const FILES_OF_SERVICE_ACCOUNT: &str = "serviceaccount";
 
 /// The name under which the API server calls an aggregated API.
 pub(super) const FRONT_PROXY: &str = "front-proxy-client";
+/// The user of an opened snapshot.
+pub(super) const READER: &str = "kvorum-read-only";
 const ADMINISTRATOR: &str = "admin";
 const ADMINISTRATORS: &str = "system:masters";
 
@@ -140,6 +142,16 @@ impl Credentials {
             "token": token,
         });
         self.write_kubeconfig(access, &User::administrator(), &login)
+    }
+
+    /// Writes a kubeconfig of [`READER`] in the place of the administrator's.
+    pub(super) fn write_reader_kubeconfig(&self, access: &Access) -> io::Result<()> {
+        let pair = self.authority.issue_rsa(Subject::Client { name: READER, group: None })?;
+        let login = json!({
+            "client-certificate-data": BASE64_STANDARD.encode(pair.certificate),
+            "client-key-data": BASE64_STANDARD.encode(pair.key),
+        });
+        self.write_kubeconfig(access, &User::new(OF_ADMINISTRATOR, READER, ""), &login)
     }
 
     /// The file refers to no other, so it also works in a Secret or a container.

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! So it reaches a Service of `--webhook` at a local port, and never calls a real host that has the address of a
-//! Service. No API server starts without this proxy.
+//! Service. No API server starts without this proxy. That of an opened snapshot reaches nothing through it.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,15 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 const SHORT_DIRECTORIES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 const SOCKET: &str = "egress";
 
+/// What the API server can connect to.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reach {
+    Usual,
+    Nothing,
+}
+
 pub(super) struct Egress {
+    reach: Reach,
     listener: UnixListener,
     /// The file for `--egress-selector-config-file`.
     pub(super) config: PathBuf,
@@ -40,7 +48,7 @@ pub(super) struct Egress {
 }
 
 impl Egress {
-    pub(super) fn open(directory: &Path) -> Result<Egress, String> {
+    pub(super) fn open(directory: &Path, reach: Reach) -> Result<Egress, String> {
         let in_short = |parent: &str| {
             let short = Directory::temporary_in(Path::new(parent)).ok()?;
             Some((UnixListener::bind(short.path().join(SOCKET)).ok()?, Some(short)))
@@ -56,22 +64,30 @@ impl Egress {
         };
         let socket = short.as_ref().map_or(directory, Directory::path).join(SOCKET);
         let connection = json!({ "proxyProtocol": "HTTPConnect", "transport": { "uds": { "udsName": socket.to_string_lossy() } } });
+        // The second one is for webhooks with a URL.
+        let networks =
+            if reach == Reach::Nothing { &["cluster", "controlplane"][..] } else { &["cluster"] };
+        let selections =
+            networks.iter().map(|name| json!({ "name": name, "connection": connection }));
         let config = json!({
             "apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
-            "egressSelections": [{ "name": "cluster", "connection": connection }],
+            "egressSelections": Vec::from_iter(selections),
         });
         let file = directory.join("egress.json");
         fs::write(&file, config.to_string())
             .map_err(|error| super::unwritable(directory, &error))?;
-        Ok(Egress { listener, config: file, _short: short })
+        Ok(Egress { reach, listener, config: file, _short: short })
     }
 
     pub(super) async fn serve(&self, client: &Arc<Client>, ports: &Ports) -> Infallible {
         loop {
             match self.listener.accept().await {
-                Ok((stream, _)) => {
-                    drop(tokio::spawn(connect(stream, Arc::clone(client), Arc::clone(ports))))
-                }
+                Ok((stream, _)) => drop(tokio::spawn(connect(
+                    stream,
+                    self.reach,
+                    Arc::clone(client),
+                    Arc::clone(ports),
+                ))),
                 Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
             }
         }
@@ -79,11 +95,22 @@ impl Egress {
 }
 
 /// Answers one `CONNECT host:port` of the API server.
-async fn connect(stream: UnixStream, client: Arc<Client>, ports: Ports) -> io::Result<()> {
+async fn connect(
+    stream: UnixStream,
+    reach: Reach,
+    client: Arc<Client>,
+    ports: Ports,
+) -> io::Result<()> {
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
     let mut limited = (&mut stream).take(HEAD_BYTES_MAX);
     while !head.ends_with("\r\n\r\n") && limited.read_line(&mut head).await? > 0 {}
-    match dial(head.split(' ').nth(1).unwrap_or_default(), &client, &ports).await {
+    let dialled = match reach {
+        Reach::Usual => dial(head.split(' ').nth(1).unwrap_or_default(), &client, &ports).await,
+        Reach::Nothing => {
+            Err("kvorum connects to nothing that an opened snapshot names".to_owned())
+        }
+    };
+    match dialled {
         Ok(mut server) => {
             server.set_nodelay(true)?;
             stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;

@@ -54,7 +54,7 @@ impl Flags<'_> {
             ISSUERS.into_iter().filter(|issuer| !self.lists("service-account-issuer", issuer));
         flags.extend(issuers.map(|issuer| flag("service-account-issuer", issuer)));
         // The API server adds the user's modes to these. It refuses a mode twice, and modes beside a file with them.
-        if self.values_of("authorization-config").is_empty() {
+        if self.values_of("authorization-config").is_empty() && self.options.opened.is_none() {
             let modes = ["Node", "RBAC"].into_iter();
             let new = modes.filter(|mode| !self.lists("authorization-mode", mode));
             flags.extend(new.map(|mode| flag("authorization-mode", mode)));

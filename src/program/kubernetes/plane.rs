@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
 use serde_json::Value;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
@@ -14,11 +15,14 @@ use super::admission::login;
 use super::client::{Client, Error, POLL_INTERVAL};
 use super::credentials::Credentials;
 use super::default_objects::DefaultObjects;
-use super::egress::Egress;
+use super::egress::{Egress, Reach};
 use super::flags::{Flags, flag};
 use super::kubectl::{Kubectl, START_MAX};
+use super::opened::{self, Inventory};
 use super::programs::Programs;
-use super::{Kubernetes, unwritable, variables};
+use super::variables::{self, StoreAccess};
+use super::writes::audit::Audit;
+use super::{Kubernetes, unwritable};
 use crate::program::json::{items, text};
 use crate::program::test_cluster::process::{Output, Process};
 use crate::program::test_cluster::store::Store;
@@ -37,6 +41,9 @@ const EXIT_INTERVAL: Duration = Duration::from_millis(200);
 /// Kubernetes 1.38, the hooks that create them first sleep for a second.
 const SERVES: &str = "/readyz?exclude=poststarthook/rbac/bootstrap-roles\
     &exclude=poststarthook/scheduling/bootstrap-system-priority-classes";
+/// The informers of the API server never sync if one of their objects is encrypted. Reads do not need them.
+const SERVES_SNAPSHOT: &str = "/readyz?exclude=informer-sync\
+    &exclude=poststarthook/scheduling/bootstrap-system-priority-classes";
 /// The objects that show that the controller manager works, and that a first pod needs.
 const OF_CONTROLLERS: [&str; 2] = [
     "/api/v1/namespaces/default/serviceaccounts/default",
@@ -50,6 +57,8 @@ pub(super) struct Plane {
     credentials: Credentials,
     log_directory: Option<PathBuf>,
     servers: Vec<RunningServer>,
+    /// The flags of the API server for its audit log, or for an opened snapshot.
+    more_flags: Vec<OsString>,
     /// The cache, if it lacks the objects of this API server.
     empty_cache: Option<DefaultObjects>,
 }
@@ -68,13 +77,22 @@ impl Plane {
         options: &Kubernetes,
         programs: Programs,
         store: &Store,
+        opened: Option<&Inventory>,
     ) -> Result<(Plane, Client, Egress), String> {
         let directory = store.directory.join(format!("kubernetes-{}", std::process::id()));
         let unwritable = |error| unwritable(&directory, &error);
         prepare(&directory, &programs).map_err(unwritable)?;
-        let egress = Egress::open(&directory)?;
-        let variables =
-            variables::of_plane(&directory, store).map_err(io::Error::other).map_err(unwritable)?;
+        let egress =
+            Egress::open(&directory, if opened.is_some() { Reach::Nothing } else { Reach::Usual })?;
+        let more_flags = match opened {
+            Some(inventory) => opened::api_server_flags(&directory, inventory),
+            // `run` and `failover` have reports of their own.
+            None if store.own.is_none() => Ok(Vec::new()),
+            None => Audit::of(&directory).prepare(&options.api_server_flags),
+        };
+        let more_flags = more_flags.map_err(unwritable)?;
+        let variables = variables::of_plane(&directory, &StoreAccess::of(store));
+        let variables = variables.map_err(io::Error::other).map_err(unwritable)?;
         let credentials =
             Credentials::generate(&directory, &options.api_server_flags).map_err(unwritable)?;
         let kubectl =
@@ -86,9 +104,12 @@ impl Plane {
             credentials,
             log_directory,
             servers: Vec::new(),
+            more_flags,
             empty_cache: None,
         };
-        plane.restore_default_objects(options, store).await?;
+        if opened.is_none() {
+            plane.restore_default_objects(options, store).await?;
+        }
         let mut attempts = 0;
         let client = loop {
             attempts += 1;
@@ -167,6 +188,11 @@ impl Plane {
         Ok(())
     }
 
+    pub(super) fn stop_controllers(&mut self) {
+        // The API server is the first.
+        self.servers.truncate(1);
+    }
+
     async fn start_api_server(
         &mut self,
         options: &Kubernetes,
@@ -179,8 +205,15 @@ impl Plane {
         let token = self.credentials.write_kubeconfigs(&access, account).map_err(unprepared)?;
         let client = Client::new(&access, token.clone(), &self.credentials.ca.certificate)
             .map_err(unprepared)?;
-        login::write(&self.kubectl.directory, &access, &token, &self.credentials.ca.certificate)
-            .map_err(unprepared)?;
+        let (ca, program) = (&self.credentials.ca.certificate, &self.programs.api_server);
+        login::write(
+            &self.kubectl.directory,
+            &access,
+            &token,
+            ca,
+            (program, &options.api_server_flags),
+        )
+        .map_err(unprepared)?;
 
         let mut flags = self.flags(options).of_api_server();
         flags.extend([
@@ -191,11 +224,17 @@ impl Plane {
         let of_store = store.certificates().into_iter().flatten();
         let names = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
         flags.extend(names.into_iter().zip(of_store).map(|(name, file)| flag(name, file)));
+        flags.extend(self.more_flags.iter().cloned());
         flags.extend(options.api_server_flags.iter().map(OsString::from));
         flags.extend(self.flags(options).for_own_clients(&access));
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
-        self.credentials.write_admin_kubeconfig(&access, &token).map_err(unprepared)?;
-        self.wait_for_path(&client, SERVES).await?;
+        if options.opened.is_some() {
+            self.credentials.write_reader_kubeconfig(&access).map_err(unprepared)?;
+            self.wait_for_path(&client, SERVES_SNAPSHOT).await?;
+        } else {
+            self.credentials.write_admin_kubeconfig(&access, &token).map_err(unprepared)?;
+            self.wait_for_path(&client, SERVES).await?;
+        }
         Ok(client)
     }
 
@@ -245,13 +284,13 @@ impl Plane {
             if began.elapsed() > START_MAX {
                 return Err(not_ready(&format!("{path}: {error}")));
             }
-            self.pause(POLL_INTERVAL).await?;
+            sleep(POLL_INTERVAL).await;
+            self.check_servers().await?;
         }
     }
 
-    /// Waits a moment. The error says why a server has ended.
-    async fn pause(&mut self, time: Duration) -> Result<(), String> {
-        sleep(time).await;
+    /// The error says why a server has ended.
+    async fn check_servers(&mut self) -> Result<(), String> {
         for RunningServer { name, program, process, output } in &mut self.servers {
             if let Some(code) = process.code() {
                 let advice = if CRASH_CODES.contains(&code) {
@@ -269,9 +308,10 @@ impl Plane {
     }
 
     /// Waits until a server has ended, and says why.
-    pub(super) async fn failure(&mut self) -> String {
+    pub(super) async fn failure(plane: &Mutex<Plane>) -> String {
         loop {
-            if let Err(error) = self.pause(EXIT_INTERVAL).await {
+            sleep(EXIT_INTERVAL).await;
+            if let Err(error) = plane.lock().await.check_servers().await {
                 return error;
             }
         }

@@ -1,15 +1,11 @@
-//! Saves a control plane, and returns it to that state between tests. The packages for all languages ask for both
-//! through the HTTP API of the store.
+//! Saves a control plane, and returns it to that state between tests.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, future, io};
+use std::{fs, io};
 
 use kvorum::saved_state::{Reset, SavedState, Selection, StateError};
 use kvorum::testing::Cluster;
-use serde_json::{Value, json};
-use tokio::sync::mpsc;
 
 use super::admission::{self, Changes};
 use super::caches::Caches;
@@ -17,8 +13,8 @@ use super::client::Client;
 use super::credentials::OF_SERVICE_ACCOUNT;
 use super::manifests::crds;
 use super::variables::{KUBECTL_CACHE, OF_ADMINISTRATOR};
+use super::writes::audit::Audit;
 use super::{unwritable, warnings};
-use crate::program::test_cluster::api::{PlaneOperation, PlaneRequest};
 
 /// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
 pub(super) const SETTLE: Duration = Duration::from_secs(2);
@@ -39,7 +35,7 @@ pub(super) struct Resets<'a> {
     pub(super) webhook_directory: &'a Path,
 }
 
-struct Saved {
+pub(super) struct Saved {
     keys: SavedState,
     /// The paths and contents of the kubeconfigs and webhook certificates.
     files: Vec<(PathBuf, Vec<u8>)>,
@@ -49,23 +45,6 @@ struct Saved {
 }
 
 impl Resets<'_> {
-    pub(super) async fn serve(self, mut requests: mpsc::Receiver<PlaneRequest>) -> Infallible {
-        let mut saved = None;
-        while let Some(PlaneRequest { operation, answer }) = requests.recv().await {
-            let result = match (operation, &mut saved) {
-                (PlaneOperation::Save, saved) => self.save(saved.as_ref()).await.map(|new| {
-                    *saved = Some(new);
-                    json!({})
-                }),
-                (PlaneOperation::Reset, Some(saved)) => self.reset(saved).await,
-                (PlaneOperation::Reset, None) => Err("nothing is saved; save first".to_owned()),
-            };
-            // The test may have timed out.
-            let _ = answer.send(result);
-        }
-        future::pending().await
-    }
-
     fn settle_of_save(&self, earlier: Option<&Saved>) -> Duration {
         match earlier {
             _ if self.has_controllers => SAVE_SETTLE_OF_CONTROLLERS,
@@ -74,7 +53,7 @@ impl Resets<'_> {
         }
     }
 
-    async fn save(&self, earlier: Option<&Saved>) -> Result<Saved, String> {
+    pub(super) async fn save(&self, earlier: Option<&Saved>) -> Result<Saved, String> {
         crds::backdate_all(self.client).await;
         let store = self.leader().await?;
         // Before the first save, the start has waited.
@@ -83,15 +62,28 @@ impl Resets<'_> {
             let changes = changes.map_err(|error| format!("cannot save the objects: {error}"))?;
             admission::wait_until_enforced(&changes, self.client).await;
         }
-        let settle = self.settle_of_save(earlier);
-        let keys = SavedState::save_when_settled(&store, Selection::default(), settle).await;
+        self.save_after(self.settle_of_save(earlier)).await
+    }
+
+    /// Saves when nothing has changed for this time.
+    pub(super) async fn save_after(&self, settle: Duration) -> Result<Saved, String> {
+        let keys =
+            SavedState::save_when_settled(&self.leader().await?, Selection::default(), settle)
+                .await;
         let keys = keys.map_err(|error| format!("cannot save the objects: {error}"))?;
         let files = self.read_files().map_err(|error| {
             format!("cannot read the files in {}: {error}", self.directory.display())
         })?;
         let caches = Caches::find(self.client).await;
         let caches = caches.map_err(|error| format!("cannot find the resources: {error}"))?;
+        self.begin_test().await?;
         Ok(Saved { keys, files, caches, action_count: 0 })
+    }
+
+    /// A failure shows the writes from here on.
+    pub(super) async fn begin_test(&self) -> Result<(), String> {
+        Audit::of(self.directory).record_reset(&self.leader().await?, async {}).await;
+        Ok(())
     }
 
     fn read_files(&self) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
@@ -106,19 +98,35 @@ impl Resets<'_> {
         paths.into_iter().map(|path| fs::read(&path).map(|content| (path, content))).collect()
     }
 
-    /// After a permanent action, it does nothing and answers with that action. The test then needs a new control plane.
-    async fn reset(&self, saved: &mut Saved) -> Result<Value, String> {
+    /// After a permanent action, it does nothing and returns that action. The test then needs a new control plane.
+    pub(super) async fn reset(&self, saved: &mut Saved) -> Result<Option<String>, String> {
+        self.reset_within(saved, if self.has_controllers { SETTLE } else { Duration::ZERO }).await
+    }
+
+    /// Like [`Resets::reset`], while the controllers are stopped.
+    pub(super) async fn reset_without_controllers(
+        &self,
+        saved: &mut Saved,
+    ) -> Result<Option<String>, String> {
+        self.reset_within(saved, Duration::ZERO).await
+    }
+
+    async fn reset_within(
+        &self,
+        saved: &mut Saved,
+        settle: Duration,
+    ) -> Result<Option<String>, String> {
         // This comes first, because it ends the schedules, which could apply such an action later.
         let ended = self.cluster.quiet().await;
         let applied = self.cluster.applied_actions();
         if let Some(action) = applied.permanent {
-            return Ok(json!({ "permanent_action": action.to_string() }));
+            return Ok(Some(action.to_string()));
         }
         ended.map_err(|error| {
             format!("cannot stop the faults: {error}; start a new control plane")
         })?;
         let mut written = Reset::default();
-        self.reset_keys(&saved.keys, &mut written).await?;
+        self.reset_keys(&saved.keys, settle, &mut written).await?;
         for (path, content) in &saved.files {
             fs::write(path, content).map_err(|error| unwritable(self.directory, &error))?;
         }
@@ -127,7 +135,7 @@ impl Resets<'_> {
         if applied.count != saved.action_count {
             saved.caches.wait_for_all(self.client).await?;
             // A member that was paused or partitioned may have committed a write of the last test only meanwhile.
-            if self.reset_keys(&saved.keys, &mut written).await? > 0 {
+            if self.reset_keys(&saved.keys, settle, &mut written).await? > 0 {
                 saved.caches.wait_for_all(self.client).await?;
             }
             saved.action_count = applied.count;
@@ -135,16 +143,22 @@ impl Resets<'_> {
         admission::wait_until_enforced(&Changes::of_reset(&written, &saved.keys), self.client)
             .await;
         saved.caches.wait_for_custom(self.client).await?;
-        Ok(json!({ "permanent_action": null }))
+        Ok(None)
     }
 
     /// Adds the keys to `written`, and returns the number of passes.
-    async fn reset_keys(&self, keys: &SavedState, written: &mut Reset) -> Result<usize, String> {
-        let settle = if self.has_controllers { SETTLE } else { Duration::ZERO };
+    async fn reset_keys(
+        &self,
+        keys: &SavedState,
+        settle: Duration,
+        written: &mut Reset,
+    ) -> Result<usize, String> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match keys.reset_until_settled(&self.leader().await?, settle).await {
+            let store = self.leader().await?;
+            let reset = keys.reset_until_settled(&store, settle);
+            match Audit::of(self.directory).record_reset(&store, reset).await {
                 Ok(reset) => {
                     written.deleted.extend(reset.deleted);
                     written.restored.extend(reset.restored);
@@ -158,7 +172,7 @@ impl Resets<'_> {
     }
 
     /// Its requests get no faults.
-    async fn leader(&self) -> Result<kvorum::Client, String> {
+    pub(super) async fn leader(&self) -> Result<kvorum::Client, String> {
         let leader = self.cluster.leader().await.map_err(|error| error.to_string())?;
         Ok(self.cluster.client(leader))
     }

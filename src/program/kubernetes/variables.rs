@@ -5,6 +5,11 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use serde_json::{Value, json};
+
+use super::credentials::OF_SERVICE_ACCOUNT;
+use super::reset::SETTLE;
+use super::{Kubernetes, webhooks};
 use crate::program::terminal::command_line;
 use crate::program::test_cluster::other_clusters::{self, PLANE_DIRECTORY, kubeconfig_variables};
 use crate::program::test_cluster::process::Variables;
@@ -26,8 +31,34 @@ pub(super) fn is_of_service(address: Ipv4Addr) -> bool {
     matches!(address.octets(), [10, 0, ..])
 }
 
+/// The comment after the [`script`] for another terminal.
+pub(super) const READY: &str = "# Kubernetes is ready. Ctrl-C stops it.";
+
+/// How tools reach the store.
+pub(super) struct StoreAccess {
+    pub(super) control: String,
+    pub(super) endpoints: Vec<String>,
+    pub(super) certificates: Option<[OsString; 3]>,
+    /// It is false for the store of `run`.
+    pub(super) is_own: bool,
+}
+
+impl StoreAccess {
+    pub(super) fn of(store: &Store) -> StoreAccess {
+        StoreAccess {
+            control: store.control.clone(),
+            endpoints: store.own_endpoints.clone(),
+            certificates: store.certificates(),
+            is_own: store.own.is_some(),
+        }
+    }
+}
+
 /// Those of the administrator. `directory` has the kubeconfig, and the programs in `bin`.
-pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env::JoinPathsError> {
+pub(super) fn of_plane(
+    directory: &Path,
+    store: &StoreAccess,
+) -> Result<Variables, env::JoinPathsError> {
     let path = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([directory.join("bin")].into_iter().chain(env::split_paths(&path)))?;
     let kubeconfig = OsString::from(directory.join(OF_ADMINISTRATOR));
@@ -39,7 +70,7 @@ pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env
         (request::VARIABLE, store.control.clone().into()),
         ("PATH", path),
     ]);
-    set.extend(CERTIFICATES.into_iter().zip(store.certificates().into_iter().flatten()));
+    set.extend(CERTIFICATES.into_iter().zip(store.certificates.clone().into_iter().flatten()));
     let present: Vec<String> =
         env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     if present
@@ -49,11 +80,45 @@ pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env
         set.extend(without_proxy(|name| env::var(name).ok()));
     }
     let mut variables = other_clusters::without_kubernetes();
-    if store.own.is_some() {
+    if store.is_own {
         variables.extend(other_clusters::without(&["ETCDCTL_"]));
     }
     variables.extend(set.into_iter().map(|(name, value)| (name.to_owned(), Some(value))));
     Ok(variables)
+}
+
+/// Adds to [`of_plane`] what the scripts of `run` need too.
+pub(super) fn of_scripts(mut variables: Variables, options: &Kubernetes) -> Variables {
+    if options.has_controllers {
+        variables.push(set("KVORUM_STATE_SETTLE", format!("{SETTLE:?}")));
+    }
+    variables
+}
+
+/// Adds to [`of_plane`] all that the command or a test needs.
+pub(super) fn of_command(
+    variables: Variables,
+    options: &Kubernetes,
+    directory: &Path,
+    store: &StoreAccess,
+) -> Variables {
+    let mut variables = of_scripts(variables, options);
+    variables.push(set("ETCDCTL_ENDPOINTS", store.endpoints.join(",")));
+    if !options.webhooks.is_empty() {
+        variables.push(set("KVORUM_WEBHOOK_CERT_DIR", webhooks::directory_in(directory)));
+    }
+    if options.service_account.is_some() {
+        for name in kubeconfig_variables() {
+            variables.retain(|(other, _)| other != name);
+            variables.push(set(name, directory.join(OF_SERVICE_ACCOUNT)));
+        }
+        variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join(OF_ADMINISTRATOR)));
+    }
+    variables
+}
+
+fn set(name: &str, value: impl Into<OsString>) -> (String, Option<OsString>) {
+    (name.to_owned(), Some(value.into()))
 }
 
 /// Many clients send requests for 127.0.0.1 to a proxy too. Each reads only one of these two variables.
@@ -92,6 +157,13 @@ pub(super) fn of_kubectl(mut variables: Variables) -> Variables {
     variables.push(("KUBECTL_KUBERC".to_owned(), Some("false".into())));
     variables.push(("KUBERC".to_owned(), Some("off".into())));
     variables
+}
+
+/// What a package reads. `store` has the addresses of the store.
+pub(super) fn ready_line(variables: &Variables, store: Value) -> String {
+    let variables =
+        variables.iter().map(|(name, value)| (name, value.as_ref().map(|it| it.to_string_lossy())));
+    json!({ "variables": variables.collect::<Value>(), "store": store }).to_string()
 }
 
 /// The lines that set them in a shell.

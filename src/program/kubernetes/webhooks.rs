@@ -49,10 +49,15 @@ pub(super) struct Webhooks {
     pub(super) secret_data: Value,
 }
 
+/// The [directory](Webhooks::directory) in that of a control plane.
+pub(super) fn directory_in(parent: &Path) -> PathBuf {
+    parent.join(certificate_link::NAME).join("serving-certs")
+}
+
 impl Webhooks {
     pub(super) fn prepare(ports: &Ports, parent: &Path, store: &Store) -> io::Result<Webhooks> {
         let own = parent.join(certificate_link::NAME);
-        let directory = own.join("serving-certs");
+        let directory = directory_in(parent);
         fs::create_dir_all(&directory)?;
         let hosts: Vec<String> = ports.iter().map(|route| host(&route.service)).collect();
         let files = Certificates::generate_for(&directory, &hosts).map_err(io::Error::other)?;

@@ -135,6 +135,12 @@ pub(super) fn post(control: &str, path: &str) -> Result<(), String> {
     ask(control, Request::Post { path, body: "" }, Some(ANSWER_MAX)).map(drop)
 }
 
+/// Sends a form, and waits for its answer without a timeout.
+pub(crate) fn post_form(control: &str, path: &str, body: &str) -> Result<Value, String> {
+    let answer = ask(control, Request::Post { path, body }, None)?.into_body();
+    serde_json::from_str(&answer).map_err(|error| error.to_string())
+}
+
 /// Returns an answer with the status 200.
 fn ask(
     control: &str,

@@ -236,16 +236,12 @@ impl fmt::Display for Change {
             ChangeKind::Deleted => '-',
         };
         write!(f, "{sign} {}", text(key))?;
-        if let Some(Object { kind, namespace, name, managers }) = object {
-            let slash = if namespace.is_empty() { "" } else { "/" };
-            let by = if managers.is_empty() { "" } else { ", last written by " };
-            let about = format!("{kind} {namespace}{slash}{name}{by}{}", managers.join(" or "));
-            write!(f, " ({})", text(about.replacen(" ,", ",", 1).trim_end().as_bytes()))?;
+        if let Some(object) = object {
+            write!(f, " ({object})")?;
         }
         writeln!(f)?;
-        for Field { path, saved, current } in fields.iter().take(SHOWN_FIELDS_MAX) {
-            let [saved, current] = shown([saved, current]);
-            writeln!(f, "    {}: {saved} -> {current}", text(path.as_bytes()))?;
+        for field in fields.iter().take(SHOWN_FIELDS_MAX) {
+            writeln!(f, "    {field}")?;
         }
         if fields.len() > SHOWN_FIELDS_MAX {
             writeln!(f, "    and {} more fields", fields.len() - SHOWN_FIELDS_MAX)?;
@@ -254,8 +250,26 @@ impl fmt::Display for Change {
     }
 }
 
+/// As in `Deployment shop/web`.
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Object { kind, namespace, name, .. } = self;
+        let slash = if namespace.is_empty() { "" } else { "/" };
+        f.write_str(&text(format!("{kind} {namespace}{slash}{name}").trim_end().as_bytes()))
+    }
+}
+
+/// As in `.spec.replicas: 1 -> 3`. Long values are cut at the precision, if one is given.
+impl fmt::Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [saved, current] =
+            shown([&self.saved, &self.current], f.precision().unwrap_or(SHOWN_CHARS_MAX));
+        write!(f, "{}: {saved} -> {current}", text(self.path.as_bytes()))
+    }
+}
+
 /// Both values of a field. Long ones begin shortly before they differ.
-fn shown(values: [&Option<Value>; 2]) -> [String; 2] {
+fn shown(values: [&Option<Value>; 2], chars_max: usize) -> [String; 2] {
     let [saved, current] = values.map(|value| match value {
         None => "(none)".to_owned(),
         // It stands for a value.
@@ -265,11 +279,11 @@ fn shown(values: [&Option<Value>; 2]) -> [String; 2] {
         Some(value) => text(value.to_string().as_bytes()),
     });
     let equal = saved.chars().zip(current.chars()).take_while(|(one, other)| one == other).count();
-    let skipped = if equal > SHOWN_CHARS_MAX / 2 { equal - SHOWN_CHARS_MAX / 4 } else { 0 };
+    let skipped = if equal > chars_max / 2 { equal - chars_max / 4 } else { 0 };
     let dots = |is_cut: bool| if is_cut { "..." } else { "" };
     [saved, current].map(|whole| {
         let mut chars = whole.chars().skip(skipped);
-        let part: String = chars.by_ref().take(SHOWN_CHARS_MAX).collect();
+        let part: String = chars.by_ref().take(chars_max).collect();
         format!("{}{part}{}", dots(skipped > 0), dots(chars.next().is_some()))
     })
 }

@@ -67,8 +67,8 @@ pub struct Object {
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// The field manager that wrote last. Kubernetes records whole seconds, so there can be several. It does
-    /// not record who has deleted an object.
+    /// The field managers with the newest time in `managedFields`. None of them need be the last writer, because
+    /// Kubernetes records whole seconds, and does not record who has removed a field or deleted an object.
     pub managers: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ fn managed_fields(object: Option<&Value>) -> &[Value] {
 }
 
 /// Returns a JSON value, or the kind and metadata of a protobuf object in the same form.
-pub(super) fn decode(value: &Bytes) -> Option<Value> {
+pub fn decode(value: &Bytes) -> Option<Value> {
     let Some((kind, metadata, _)) = open(value) else {
         return serde_json::from_slice(value).ok();
     };
@@ -124,6 +124,11 @@ pub(super) fn decode(value: &Bytes) -> Option<Value> {
     });
     decoded.as_object_mut()?.retain(|_, value| !value.is_null());
     Some(json!({"apiVersion": kind.api_version, "kind": kind.kind, "metadata": decoded}))
+}
+
+/// Whether this is an object in protobuf, of which [`decode`] returns only a part.
+pub fn is_protobuf(value: &[u8]) -> bool {
+    value.starts_with(ENVELOPE)
 }
 
 /// Returns the part of a protobuf object that [`decode`] leaves out, such as its spec and status.

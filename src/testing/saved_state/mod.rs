@@ -6,7 +6,7 @@ mod compare;
 mod diff;
 mod file;
 mod identity;
-mod kubernetes;
+pub mod kubernetes;
 mod marks;
 mod reset;
 mod selection;
@@ -191,6 +191,12 @@ impl SavedState {
     /// The number of saved keys.
     pub fn key_count(&self) -> usize {
         self.contents.kvs.len()
+    }
+
+    /// A key as it was saved.
+    pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
+        let kvs = &self.contents.kvs;
+        kvs.get(kvs.binary_search_by(|kv| kv.key[..].cmp(key)).ok()?)
     }
 
     /// Whether a saved key begins so.

@@ -22,5 +22,5 @@
 //! The module `etcd_files` knows the contents of etcd's buckets.
 
 pub mod format;
-pub(crate) mod read;
+pub mod read;
 pub mod write;

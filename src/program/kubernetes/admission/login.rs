@@ -1,8 +1,8 @@
-//! Lets `kvorum state save` and `reset` reach the API server of their store.
+//! Lets `kvorum state`, `kvorum history` and the report of a failure reach the API server of their store.
 //!
 //! `kvorum kubernetes` and the Go package write [`FILE`] into the directory in `KVORUM_KUBERNETES_DIRECTORY`. It is JSON
 //! with `address`, the path `ca`, and perhaps `server_name`, `token` and the paths `certificate` and `key`. A kubeconfig
-//! would not do, because a script can change it.
+//! would not do, because a script can change it. `program` and `flags` are the API server's path and the user's flags.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use super::super::access::Access;
 use super::super::client::Client;
 use super::super::variables::KUBECTL_CACHE;
+use super::super::writes::audit::Audit;
 use super::{Changes, wait_until_enforced};
-use crate::program::json::{field, text};
+use crate::program::json::{field, items, text};
 use crate::program::test_cluster::other_clusters::PLANE_DIRECTORY;
 
 const FILE: &str = "login.json";
@@ -26,10 +27,12 @@ pub(in super::super) fn write(
     access: &Access,
     token: &str,
     ca: &Path,
+    (program, flags): (&Path, &[String]),
 ) -> io::Result<()> {
     let login = json!({
         "address": access.address.to_string(), "server_name": access.server_name,
         "token": token, "ca": ca.to_string_lossy(),
+        "program": program.to_string_lossy(), "flags": flags,
     });
     fs::write(directory.join(FILE), login.to_string())
 }
@@ -45,6 +48,36 @@ impl Login {
         (directory.is_absolute() && directory.join(FILE).exists()).then_some(Login { directory })
     }
 
+    pub(in super::super) fn of(directory: &Path) -> Login {
+        Login { directory: directory.to_owned() }
+    }
+
+    pub(in super::super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(crate) fn audit(&self) -> Audit {
+        Audit::of(&self.directory)
+    }
+
+    pub(crate) fn client(&self) -> Result<Client, String> {
+        self.read().and_then(|login| client_of(&login)).map_err(|error| {
+            let file = self.directory.join(FILE);
+            format!("cannot use {}: {error}; start a new control plane", file.display())
+        })
+    }
+
+    /// Its program, and the user's flags.
+    pub(in super::super) fn api_server(&self) -> (PathBuf, Vec<String>) {
+        let login = self.read().unwrap_or_default();
+        let flags = items(&login, "/flags").filter_map(Value::as_str).map(str::to_owned);
+        (text(&login, "/program").into(), flags.collect())
+    }
+
+    fn read(&self) -> io::Result<Value> {
+        Ok(serde_json::from_slice(&read_file(self.directory.join(FILE), SETTINGS_BYTES_MAX)?)?)
+    }
+
     /// Waits until the API server enforces these changes.
     pub(crate) async fn wait_for(&self, changes: &Changes) -> Result<(), String> {
         if changes.is_empty() {
@@ -54,18 +87,13 @@ impl Login {
             // kubectl would remember the earlier CRDs. The directory exists only if kubectl has run.
             let _ = fs::remove_dir_all(self.directory.join(KUBECTL_CACHE));
         }
-        let file = self.directory.join(FILE);
-        let client = read(&file).map_err(|error| {
-            format!("cannot use {}: {error}; start a new control plane", file.display())
-        })?;
-        wait_until_enforced(changes, &client).await;
+        wait_until_enforced(changes, &self.client()?).await;
         Ok(())
     }
 }
 
-fn read(file: &Path) -> io::Result<Client> {
-    let login: Value = serde_json::from_slice(&read_file(file, SETTINGS_BYTES_MAX)?)?;
-    let given = |pointer| field(&login, pointer).as_str();
+fn client_of(login: &Value) -> io::Result<Client> {
+    let given = |pointer| field(login, pointer).as_str();
     let tls = TlsSettings {
         side: Side::Command,
         trusted_ca_file: given("/ca").map(PathBuf::from),
@@ -74,6 +102,6 @@ fn read(file: &Path) -> io::Result<Client> {
         server_name: given("/server_name").map(str::to_owned),
         ..TlsSettings::default()
     };
-    let address = text(&login, "/address").parse().map_err(io::Error::other)?;
-    Client::with_tls(address, text(&login, "/token").to_owned(), tls)
+    let address = text(login, "/address").parse().map_err(io::Error::other)?;
+    Client::with_tls(address, text(login, "/token").to_owned(), tls)
 }

@@ -212,10 +212,9 @@ fn has_version(program: &Path, wanted: &WantedVersion) -> bool {
     version_of(program).is_some_and(|release| wanted.accepts(&release))
 }
 
-/// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
 fn version_of(program: &Path) -> Option<Release> {
     let arguments: &[&str] =
         if program.ends_with(KUBECTL) { &["version", "--client"] } else { &["--version"] };
     let output = Command::new(program).args(arguments).output().ok()?;
-    String::from_utf8_lossy(&output.stdout).split([' ', '\n', '+']).find_map(Release::parse)
+    Release::find_in(&String::from_utf8_lossy(&output.stdout))
 }

@@ -31,6 +31,10 @@ impl WantedVersion {
         }
     }
 
+    pub(crate) fn accepts_text(&self, text: &str) -> bool {
+        Release::find_in(text).is_some_and(|release| self.accepts(&release))
+    }
+
     /// A prerelease must be asked for by its name.
     pub(super) fn accepts(&self, release: &Release) -> bool {
         match self {
@@ -40,7 +44,22 @@ impl WantedVersion {
     }
 }
 
+/// As `--kubernetes-version` takes it.
+impl fmt::Display for WantedVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WantedVersion::Minor(minor) => write!(f, "1.{minor}"),
+            WantedVersion::Exact(release) => release.fmt(f),
+        }
+    }
+}
+
 impl Release {
+    /// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
+    pub(super) fn find_in(text: &str) -> Option<Release> {
+        text.split([' ', '\n', '+']).find_map(Release::parse)
+    }
+
     pub(super) fn parse(text: &str) -> Option<Release> {
         match parse(text)? {
             WantedVersion::Exact(release) => Some(release),

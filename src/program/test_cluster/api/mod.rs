@@ -17,6 +17,8 @@
 //! POST /faults-without-effect     names each such fault once; an action can follow, to ask only for that one
 //! GET  /is-permanent?action=TEXT  whether a later test could notice this action
 //! POST /kubernetes/save           a control plane records its state, to which `/kubernetes/reset` returns
+//! POST /kubernetes/failure        the text for a failed test, with `?name=TEXT&began=MICROSECONDS`
+//! POST /kubernetes/attach         a suite begins to use a control plane that runs in another terminal
 //! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
 //!
@@ -40,7 +42,7 @@ pub(super) use self::routes::FAILED;
 pub(super) use self::site::HOSTS;
 use self::told::Told;
 pub(super) use self::told::Turn;
-pub(crate) use self::told::{PlaneOperation, PlaneRequest};
+pub(crate) use self::told::{PlaneOperation, PlaneRequest, time_of};
 use super::control_port::ControlPort;
 use super::members;
 

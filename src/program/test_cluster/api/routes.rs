@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 use super::call::{Call, Context, Failure, Json, SentUri};
 use super::overview;
 use super::site::check_site;
-use super::told::{PlaneOperation, PlaneRequest, Turn};
+use super::told::{PlaneOperation, PlaneRequest, Turn, time_of};
 use crate::program::test_cluster::members;
 use crate::program::test_cluster::report::{check_limit, format};
 
@@ -53,6 +53,8 @@ pub(super) fn router(context: Arc<Context>) -> Router {
         .route("/download/failed", post(|call| download(call, DownloadEvent::Failed)))
         .route("/kubernetes/save", post(|call| ask_plane(call, PlaneOperation::Save)))
         .route("/kubernetes/reset", post(|call| ask_plane(call, PlaneOperation::Reset)))
+        .route("/kubernetes/failure", post(failure))
+        .route("/kubernetes/attach", post(attach))
         .route(WITHOUT_EFFECT, post(faults_without_effect))
         .route(&format!("{WITHOUT_EFFECT}/{{*action}}"), post(faults_without_effect))
         .fallback(action)
@@ -287,6 +289,20 @@ fn exception((parameter, text): (String, String)) -> Result<Exception, Failure> 
         }
     };
     Ok(Exception { raised, text })
+}
+
+async fn failure(call: Call) -> Answer {
+    let began =
+        time_of(&call.parameter("began").unwrap_or_default()).map_err(Failure::bad_request)?;
+    let name = call.parameter("name").unwrap_or_else(|| "the test".to_owned());
+    ask_plane(call, PlaneOperation::Failure { name, began }).await
+}
+
+async fn attach(call: Call) -> Answer {
+    let directory = call.parameter("directory").unwrap_or_default();
+    let manifests = call.parameters().into_iter().filter(|(name, _)| name == "apply");
+    let manifests = manifests.map(|(_, path)| path).collect();
+    ask_plane(call, PlaneOperation::Attach { directory, manifests }).await
 }
 
 async fn ask_plane(call: Call, operation: PlaneOperation) -> Answer {

@@ -8,6 +8,7 @@ use kvorum_testing::trace::journal::Journal;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde_json::Value;
+use time::OffsetDateTime;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::program::test_cluster::process::INTERVAL;
@@ -31,10 +32,26 @@ pub(crate) struct PlaneRequest {
     pub(crate) answer: oneshot::Sender<Result<Value, String>>,
 }
 
-#[derive(Clone, Copy)]
 pub(crate) enum PlaneOperation {
     Save,
     Reset,
+    /// Describes and saves the writes of a test.
+    Failure {
+        name: String,
+        began: OffsetDateTime,
+    },
+    /// Begins a suite on the running control plane with this directory.
+    Attach {
+        directory: String,
+        manifests: Vec<String>,
+    },
+}
+
+/// Reads a time in microseconds since 1970.
+pub(crate) fn time_of(micros: &str) -> Result<OffsetDateTime, String> {
+    let nanos = micros.parse::<i64>().ok().map(|micros| i128::from(micros) * 1000);
+    let time = nanos.and_then(|nanos| OffsetDateTime::from_unix_timestamp_nanos(nanos).ok());
+    time.ok_or_else(|| format!("{micros:?} is no time; give the microseconds since 1970"))
 }
 
 /// What the command has said about its start.
