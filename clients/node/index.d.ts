@@ -119,6 +119,11 @@ export interface Kubernetes {
    * `store`. At its end, it fails if a fault has had no effect, so call it in `afterEach`.
    */
   reset(): Promise<void>;
+  /**
+   * Returns the writes since the last reset, or since a time of `Date.now()`, with a command that opens the cluster as
+   * it was after each. It ends all faults, and saves the cluster in a file. With node:test, each failed test prints this.
+   */
+  describeFailure(name?: string, began?: number): Promise<string>;
   /** Ends the control plane, and writes kvorum's warnings to standard error. */
   close(): Promise<void>;
 }

@@ -1,5 +1,6 @@
 // A control plane of `kvorum kubernetes`. index.d.ts describes each method.
 
+const nodeTest = require('./node-test.js');
 const { KvorumError } = require('./process.js');
 const realCluster = require('./real-cluster.js');
 
@@ -11,20 +12,35 @@ const realCluster = require('./real-cluster.js');
  * @property {(path: string) => Promise<string>} post
  */
 
+/** @type {Set<Kubernetes>} The control planes that are not closed. */
+const open = new Set();
+
+/** @param {string} name @param {number} began */
+async function printFailure(name, began) {
+  for (const plane of open) process.stderr.write(await plane.describeFailure(name, began));
+}
+
+// Hooks that are added now apply to all tests of the file.
+nodeTest.onFailure(printFailure);
+
 class Kubernetes {
   #startProcess;
   #current;
   #hasOwnSave = false;
+  #began = Date.now();
 
   /** @param {() => Promise<Started>} startProcess @param {Started} current */
   constructor(startProcess, current) {
     this.#startProcess = startProcess;
     this.#current = current;
+    open.add(this);
   }
 
   /** @param {() => Promise<Started>} startProcess */
   static async start(startProcess) {
     realCluster.hide();
+    // The file may have loaded node:test after this package.
+    nodeTest.onFailure(printFailure);
     return new Kubernetes(startProcess, await saved(await startProcess()));
   }
 
@@ -55,6 +71,18 @@ class Kubernetes {
       await this.store.checkFaults();
     } finally {
       await this.#undoActions();
+      this.#began = Date.now();
+    }
+  }
+
+  async describeFailure(name = 'the test', began = this.#began) {
+    // In microseconds. The reset can have ended in the same millisecond.
+    const query = new URLSearchParams({ name, began: String(Math.floor(began + 1) * 1000) });
+    try {
+      return String(JSON.parse(await this.#current.post(`/kubernetes/failure?${query}`)).text);
+    } catch (error) {
+      // It must not replace the error of the test.
+      return `kvorum: cannot show the writes during ${name}: ${error}\n`;
     }
   }
 
@@ -69,9 +97,11 @@ class Kubernetes {
     }
     await this.close();
     this.#current = await saved(await this.#startProcess());
+    open.add(this);
   }
 
   close() {
+    open.delete(this);
     realCluster.removePlane(this.kubeconfig);
     return this.store.close();
   }

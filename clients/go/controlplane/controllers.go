@@ -68,6 +68,9 @@ type controllerManager struct {
 // end of its log, or else environment.Stop does. Reset starts a new one. An existing cluster gets none.
 func (p *Plane) UseControllers(names ...string) error {
 	switch {
+	case p.reused != nil && p.reused.err != nil:
+		return p.reused.err
+	case p.reused != nil:
 	case usesExistingCluster(p.environment):
 		return nil
 	case p.environment.Config != nil:

@@ -88,6 +88,12 @@ type Plane struct {
 	stateFile string
 	// The directory with which `kvorum state` reaches the API server. It is empty before Save.
 	loginDirectory string
+	// The flags of the API server that this package has added for the audit log.
+	auditFlags []string
+	// The number of failed tests whose writes were shown.
+	failuresShown int
+	// It is nil unless $KVORUM_REUSE names a running control plane.
+	reused *reusedPlane
 	hasFaults      atomic.Bool
 	// The requests of managers pass it.
 	traffic traffic

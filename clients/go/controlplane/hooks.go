@@ -104,9 +104,14 @@ func (p *Plane) hookClients(config *rest.Config) {
 		}
 		config.WrapTransport = original
 		if err := p.afterCRDs(); err != nil {
-			// A wrapper has no error. This fails envtest's next client, and so environment.Start.
-			config.AuthProvider = &clientcmdapi.AuthProviderConfig{Name: failingProvider, Config: map[string]string{"error": err.Error()}}
+			// A wrapper has no error.
+			failClients(config, err)
 		}
 		return next
 	})
+}
+
+// failClients makes envtest's next client fail with this error, and so environment.Start.
+func failClients(config *rest.Config, err error) {
+	config.AuthProvider = &clientcmdapi.AuthProviderConfig{Name: failingProvider, Config: map[string]string{"error": err.Error()}}
 }

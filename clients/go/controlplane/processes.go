@@ -33,11 +33,20 @@ const temporaryPrefix = "k8s_test_framework_"
 //
 // Code that looks for a cluster by itself, as ctrl.GetConfig does, gets a server that does not exist after New, unless
 // the environment uses an existing cluster. Code that names ~/.kube/config itself still reaches your real one.
+//
+// If $KVORUM_REUSE names a control plane that `kvorum kubernetes` runs, New resets that one, and environment.Start
+// starts nothing.
 func New(environment *envtest.Environment) *Plane {
-	hideRealCluster(environment)
 	plane := &Plane{environment: environment, program: command.Binary()}
 	if environment.ControlPlane.Etcd == nil {
 		environment.ControlPlane.Etcd = &envtest.Etcd{}
+	}
+	if strings.TrimSpace(os.Getenv(reuseVariable)) != "" {
+		plane.reuse()
+		return plane
+	}
+	if !usesExistingCluster(environment) {
+		hideRealCluster()
 	}
 	store := environment.ControlPlane.Etcd
 	store.Path = cmp.Or(store.Path, os.Getenv("TEST_ASSET_ETCD"), plane.program)
@@ -59,6 +68,8 @@ func New(environment *envtest.Environment) *Plane {
 // before environment.Start. ETCD_TEST_MEMBERS=3 does the same.
 func (p *Plane) UseMembers(count int) error {
 	switch {
+	case p.reused != nil:
+		return p.reused.checkMembers(count)
 	case p.urlsFile == "":
 		return errNotKvorum
 	case p.environment.Config != nil:
@@ -86,6 +97,7 @@ func (p *Plane) beforeStore() {
 	if store := p.environment.ControlPlane.Etcd; p.environment.DownloadBinaryAssets && store.Path != p.storePath {
 		startInstead(store, p.storePath)
 	}
+	p.enableAuditLog()
 }
 
 // startInstead replaces the downloaded etcd, which store.Start is about to run. It is too late to change only the
@@ -102,6 +114,9 @@ func startInstead(store *envtest.Etcd, path string) {
 
 // expectedAPIServer returns the program that envtest is going to start, or "" if that is not known yet.
 func (p *Plane) expectedAPIServer() string {
+	if p.reused != nil {
+		return p.apiServerPath
+	}
 	if p.environment.DownloadBinaryAssets {
 		return ""
 	}

@@ -61,9 +61,8 @@ func usesExistingCluster(environment *envtest.Environment) bool {
 }
 
 // hideRealCluster lets ctrl.GetConfig and its like find no server for the rest of the process.
-func hideRealCluster(environment *envtest.Environment) {
-	isInsidePlane := filepath.Dir(os.Getenv("KUBECONFIG")) == os.Getenv("KVORUM_KUBERNETES_DIRECTORY")
-	if usesExistingCluster(environment) || isInsidePlane {
+func hideRealCluster() {
+	if isInsidePlane := filepath.Dir(os.Getenv("KUBECONFIG")) == os.Getenv("KVORUM_KUBERNETES_DIRECTORY"); isInsidePlane {
 		return
 	}
 	kubeconfig := writeNoCluster()

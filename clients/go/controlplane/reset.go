@@ -34,7 +34,7 @@ func undone(keys string) error {
 
 // Reset ends all faults and puts the saved state back. It returns when the informers of NewInformer have
 // that state, and the API server enforces its admission policies, webhooks and CRD schemas. If the test fails, its
-// log gets the objects that it has changed.
+// log gets its writes in order, and a command that opens the cluster as it was after each of them.
 //
 // A manager of StartManager that was started after Save is restarted if it undoes the reset.
 //
@@ -46,17 +46,7 @@ func (p *Plane) Reset(t T) {
 	if err := p.reset(t); err != nil {
 		t.Fatalf("cannot reset the control plane: %v", err)
 	}
-	t.Cleanup(func() {
-		t.Helper()
-		if !t.Failed() {
-			return
-		}
-		if changes, err := p.Diff(); err != nil {
-			t.Logf("cannot show what the test has changed: %v", err)
-		} else {
-			t.Logf("the test has changed:\n%s", cmp.Or(changes, "nothing"))
-		}
-	})
+	p.showWritesOnFailure(t)
 	p.ownManagers(t)
 	t.Cleanup(func() {
 		t.Helper()

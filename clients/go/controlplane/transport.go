@@ -61,7 +61,7 @@ func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	isSent := false
 	send := func() (*http.Response, error) {
 		isSent = true
-		return t.next.RoundTrip(request)
+		return t.next.RoundTrip(withWriter(request))
 	}
 	defer func() {
 		if !isSent && request.Body != nil {

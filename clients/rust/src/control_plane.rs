@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{self, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 use std::{env, fmt, thread};
 
 use crate::kvorum;
@@ -18,18 +19,25 @@ use crate::slots::Slot;
 /// Create each client from [`kubeconfig`](ControlPlane::kubeconfig). Code that looks for a cluster by itself, as
 /// `kube::Client::try_default()` does, [finds none](crate#your-real-cluster).
 ///
+/// If the test panics, dropping it prints the test's writes, and a command that opens the cluster as it was after each.
+///
 /// # Panics
 /// When it is dropped, if a [fault](ControlPlane::fault) has affected nothing. The test has then not tested it.
 pub struct ControlPlane<'pool> {
     /// It has a server until it is dropped.
     slot: Slot<'pool, Server>,
     allows_faults_without_effect: AtomicBool,
+    taken: SystemTime,
 }
 
 impl<'pool> ControlPlane<'pool> {
     pub(crate) fn new(mut slot: Slot<'pool, Server>, server: Server) -> ControlPlane<'pool> {
         slot.server = Some(server);
-        ControlPlane { slot, allows_faults_without_effect: AtomicBool::new(false) }
+        ControlPlane {
+            slot,
+            allows_faults_without_effect: AtomicBool::new(false),
+            taken: SystemTime::now(),
+        }
     }
 
     fn server(&self) -> &Server {
@@ -125,6 +133,14 @@ impl<'pool> ControlPlane<'pool> {
 impl Drop for ControlPlane<'_> {
     fn drop(&mut self) {
         let faults = self.server().faults_without_effect();
+        if thread::panicking() {
+            // The test harness gives each thread the name of its test, and shows this output with the failure.
+            let test = thread::current();
+            eprint!(
+                "{}",
+                self.server().describe_failure(test.name().unwrap_or("the test"), self.taken)
+            );
+        }
         // No other test follows in this process. nextest would miss the last warnings of a control plane that
         // outlives it, and report a leak.
         if env::var_os("NEXTEST_EXECUTION_MODE").is_some_and(|mode| mode == "process-per-test") {

@@ -82,6 +82,8 @@ impl Pool {
     /// At the [limit](Pool::limit), it waits for another test. A thread that already has a control plane, from any
     /// pool, does not wait but exceeds the limit. So tests that need two cannot deadlock.
     ///
+    /// If `$KVORUM_REUSE` names a control plane that `kvorum kubernetes` runs, the pool has only that one.
+    ///
     /// # Panics
     /// If kvorum is not installed, if the control plane does not start, or after the [timeout](Pool::timeout).
     #[must_use = "the control plane returns to the pool when it is dropped"]

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -42,6 +42,11 @@ struct Reset {
 #[derive(Deserialize)]
 struct FaultsWithoutEffect {
     faults: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct FailedTest {
+    text: String,
 }
 
 pub(crate) struct Server {
@@ -118,6 +123,16 @@ impl Server {
     /// Describes each fault that has affected nothing since the last call.
     pub(crate) fn faults_without_effect(&self) -> Result<Vec<String>, String> {
         self.post("/faults-without-effect").map(|FaultsWithoutEffect { faults }| faults)
+    }
+
+    /// Returns the writes of a test, and saves the cluster in a file.
+    pub(crate) fn describe_failure(&self, name: &str, began: SystemTime) -> String {
+        let micros = began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_micros();
+        let encoded: String = name.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        match self.post(&format!("/kubernetes/failure?name={encoded}&began={micros}")) {
+            Ok(FailedTest { text }) => text,
+            Err(error) => format!("kvorum: cannot show the writes during {name}: {error}\n"),
+        }
     }
 
     /// Prepares it for the next test. Returns `false` if an action of the last one cannot be undone.

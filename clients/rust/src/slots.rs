@@ -3,6 +3,7 @@
 //! The lock is held only to count and to move a server. No server starts or ends under it, and no test runs under it.
 //! A thread that already has a slot of any pool never waits, so tests cannot wait for each other in a circle.
 
+use std::env;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -40,12 +41,14 @@ impl<T> Slots<T> {
     /// Waits for a slot. Returns `None` if no test has returned one for the time `timeout`.
     pub(crate) fn take(&self, timeout: Duration) -> Option<Slot<'_, T>> {
         let has_slot = HOLDER.with(|holder| Arc::strong_count(holder) > 1);
+        let is_reused = env::var_os("KVORUM_REUSE").is_some_and(|directory| !directory.is_empty());
+        let limit = if is_reused { 1 } else { self.limit };
         let mut state = self.lock();
-        while state.taken >= self.limit && !has_slot {
+        while state.taken >= limit && !has_slot {
             let waited = self.returned.wait_timeout(state, timeout);
             let (locked, wait) = waited.unwrap_or_else(PoisonError::into_inner);
             state = locked;
-            if wait.timed_out() && state.taken >= self.limit {
+            if wait.timed_out() && state.taken >= limit {
                 return None;
             }
         }

@@ -280,3 +280,43 @@ fn child_test() {
     // If the parent fails before it kills this process, the input ends.
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
+
+#[test]
+fn tests_share_a_running_control_plane_and_a_failed_one_shows_its_writes() {
+    let mut start = Command::new(env::var_os("KVORUM").unwrap());
+    let mut plane = start.arg("kubernetes").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(plane.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let reused = lines.find_map(|line| Some(line.split_once("KVORUM_REUSE=")?.1.to_owned()));
+    let mut tests = Command::new(env::current_exe().unwrap());
+    tests.args(["--ignored", "--test-threads=2", "reusing_test"]);
+    let printed = tests.env("KVORUM_REUSE", reused.unwrap()).output().unwrap().stdout;
+    assert!(signal("TERM", &plane.id().to_string()));
+    plane.wait().unwrap();
+
+    let printed = String::from_utf8(printed).unwrap();
+    for part in [
+        "1 passed; 1 failed",
+        "the writes during reusing_test_that_fails",
+        "s kubectl patch ConfigMap default/applied .metadata.labels.by: (none) -> \"fails\"",
+    ] {
+        assert_eq!(printed.matches(part).count(), 1, "{part}: {printed}");
+    }
+}
+
+static REUSED: Pool = Pool::new(&[]).apply(|manifests| {
+    manifests.add_yaml("{apiVersion: v1, kind: ConfigMap, metadata: {name: applied}}")
+});
+
+#[test]
+#[ignore = "started by another test"]
+fn reusing_test_that_passes() {
+    kubectl(&REUSED.take(), "label configmap applied by=passes");
+}
+
+#[test]
+#[ignore = "started by another test"]
+fn reusing_test_that_fails() {
+    let plane = REUSED.take();
+    kubectl(&plane, "label configmap applied by=fails");
+    panic!("this test fails on purpose");
+}

@@ -242,8 +242,8 @@ func TestTheDiffNamesObjectsAndHidesSecrets(t *testing.T) {
 	must(t, plane.api.Update(t.Context(), secret, client.FieldOwner("editor")))
 	changes, err := plane.Diff()
 	must(t, err)
-	expected := "~ /registry/secrets/default/login (Secret default/login, last written by editor)\n" +
-		"    .metadata.annotations.copy: (none) -> (hidden)\n    other fields: (hidden) -> (hidden)\n"
+	expected := "~ /registry/secrets/default/login (Secret default/login)\n" +
+		"    .data.password: (none) -> (hidden)\n    .metadata.annotations.copy: (none) -> (hidden)\n"
 	if changes != expected {
 		t.Errorf("the diff is:\n%s", changes)
 	}

@@ -19,7 +19,7 @@ pub(super) fn assets() -> PathBuf {
 }
 
 /// Runs a command in a directory of `examples`. It must leave no temporary file.
-fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
+pub(super) fn run_in(example: &str, command: impl Fn() -> Command) -> (bool, String) {
     let temporary = tempfile::tempdir().unwrap();
     let result = run(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples").join(example), |_| {
         let mut command = command();
@@ -59,10 +59,13 @@ fn envtest_runs_on_kvorum_with_resets_and_faults() {
     let (passed, output) = test(&["-members"]);
     assert!(passed && !output.contains("--- SKIP"), "{output}");
     let (_, output) = test(&["-test.run=StaleCache", "-test.count=3", "-trusts-cache"]);
-    for line in ["--- FAIL", "the test has changed:", "(Widget default/lamp, last written by "] {
+    for line in ["--- FAIL", "s controller.test create Widget default/lamp ", ".db --at "] {
         assert_eq!(output.matches(line).count(), 3, "{line}: {output}");
     }
-    assert!(output.matches("(ConfigMap default/lamp-").count() >= 6, "{output}");
+    assert!(
+        output.matches("s manager/widget create ConfigMap default/lamp-").count() >= 6,
+        "{output}"
+    );
 }
 
 #[test]
@@ -86,7 +89,7 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
         command.env("HOME", env!("CARGO_TARGET_TMPDIR"));
         command
     });
-    let added = "+ /registry/namespaces/shop (Namespace shop, last written by kubectl-create)";
+    let added = "+ /registry/namespaces/shop (Namespace shop)";
     assert!(passed && output.contains(added), "{output}");
 }
 
@@ -198,6 +201,13 @@ fn awkward_manifests_give_the_same_cluster_as_with_kubectl() {
 fn policies_webhooks_and_schemas_are_enforced_after_a_start_a_save_and_a_reset() {
     let (passed, output) = run_script("python3", "enforced.py");
     assert!(passed && !output.contains("may not enforce"), "{output}");
+}
+
+#[test]
+#[ignore = "needs Python and a kube-apiserver: just test-envtest"]
+fn a_failed_command_shows_its_writes_and_its_cluster_can_be_opened() {
+    let (passed, output) = run_script("python3", "opened.py");
+    assert!(passed, "{output}");
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod in_cluster;
 mod node;
 mod python;
 mod replicated;
+mod reuse;
 mod rust;
 
 use std::fs;

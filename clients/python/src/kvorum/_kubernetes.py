@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import sys
+import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, ClassVar, TypedDict
+from urllib.parse import urlencode
 
 from . import _real_cluster
 from ._cluster import Cluster, _options
@@ -64,6 +67,7 @@ class Kubernetes:
     """The path of one that always has all rights."""
     store: Cluster
     """Its store, for faults such as `store.kill("leader")`."""
+    _open: ClassVar[list[Kubernetes]] = []
 
     def __init__(self, binary: str, flags: Sequence[str], start_timeout: float, timeout: float) -> None:
         self._binary, self._flags, self._directory = binary, flags, os.getcwd()
@@ -86,13 +90,18 @@ class Kubernetes:
         except BaseException:
             self.close()
             raise
+        self._began = time.time()
+        Kubernetes._open.append(self)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, error_type: object, *_: object) -> None:
+    def __exit__(self, error_type: object, error: object, *_: object) -> None:
         if error_type:
             self.store.allow_faults_without_effect()
+        # pytest's failures and skips are no Exception.
+        if isinstance(error, Exception) or type(error).__name__ == "Failed":
+            sys.stderr.write(self.describe_failure())
         self.close()
 
     @property
@@ -121,10 +130,27 @@ class Kubernetes:
             self.close()
             self._start()
             self._after_restart()
+        self._began = time.time()
         if failure:
             raise failure
 
+    def describe_failure(self, name: str = "the test") -> str:
+        """Returns the writes since the last reset, with a command that opens the cluster as it was after each.
+
+        It ends all faults, and saves the cluster in a file. pytest calls it for each test that fails.
+        """
+        return self._describe_failure(name, self._began)
+
+    def _describe_failure(self, name: str, began: float) -> str:
+        query = urlencode({"name": name, "began": int(began * 1e6)})
+        try:
+            return str(json.loads(self.store._request("POST", f"/kubernetes/failure?{query}"))["text"])
+        except KvorumError as error:
+            # It must not replace the error of the test.
+            return f"kvorum: cannot show the writes during {name}: {error}\n"
+
     def close(self) -> None:
         """Ends the control plane, and writes kvorum's warnings to standard error."""
+        Kubernetes._open = [plane for plane in Kubernetes._open if plane is not self]
         _real_cluster.remove_plane(self.kubeconfig)
         self.store.close()

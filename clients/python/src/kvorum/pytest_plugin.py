@@ -6,6 +6,7 @@
 import os
 import re
 import sys
+import time
 from collections.abc import Generator, Iterator
 from typing import Any, cast
 
@@ -29,6 +30,7 @@ __tracebackhide__ = True
 
 _HOOKS = _explored.Explored() if _explored.VARIABLE in os.environ else _explore.Explorer()
 _ATTACHED = pytest.StashKey[list[str]]()
+_BEGAN = pytest.StashKey[float]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -70,15 +72,26 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         _real_cluster.hide()
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, None, None]:
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    item.stash[_BEGAN] = time.time()
+
+
+# As the outermost wrapper, it sees that an expected failure is none.
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     # A test that has failed or was skipped has not got as far as its faults.
     if call.excinfo and call.when != "teardown":
         _allow_faults_without_effect()
     elif call.excinfo:
         # The error of a fixture has prevented the check. These faults must not count for the next test.
         _take_failures()
-    yield
+    report = (yield).get_result()
+    if report.failed and call.when != "teardown":
+        for plane in Kubernetes._open:
+            # A control plane can outlive a test without a reset, and a test can reset it.
+            text = plane._describe_failure(item.name, item.stash.get(_BEGAN, call.start))
+            report.sections.append(("kvorum", text))
 
 
 def pytest_keyboard_interrupt() -> None:
@@ -174,6 +187,8 @@ def kvorum_kubernetes(
     """A control plane, to which KUBECONFIG leads. Each worker starts one, and resets it between tests."""
     options = {**kvorum_kubernetes_options, **_options(request.node, "kvorum_kubernetes")}
     plane = _kvorum_worker.clean_plane(cast(KubernetesOptions, options))
+    # The clean-up of the last test can still have written.
+    request.node.stash[_BEGAN] = time.time()
     # With the fixture `monkeypatch`, its `undo` would lead a test to the developer's real cluster.
     with pytest.MonkeyPatch.context() as patch:
         direct_clients(plane, patch)
