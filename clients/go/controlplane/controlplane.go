@@ -93,8 +93,8 @@ type Plane struct {
 	// The number of failed tests whose writes were shown.
 	failuresShown int
 	// It is nil unless $KVORUM_REUSE names a running control plane.
-	reused *reusedPlane
-	hasFaults      atomic.Bool
+	reused    *reusedPlane
+	hasFaults atomic.Bool
 	// The requests of managers pass it.
 	traffic traffic
 	// The log of the manager of StartManager passes it.
