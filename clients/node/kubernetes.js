@@ -20,8 +20,8 @@ async function printFailure(name, began) {
   for (const plane of open) process.stderr.write(await plane.describeFailure(name, began));
 }
 
-// Hooks that are added now apply to all tests of the file.
-nodeTest.onFailure(printFailure);
+// Hooks that are added now apply to all tests of the file. Only `node --test` sets this variable.
+if (process.env.NODE_TEST_CONTEXT) nodeTest.onFailure(printFailure);
 
 class Kubernetes {
   #startProcess;
@@ -39,7 +39,7 @@ class Kubernetes {
   /** @param {() => Promise<Started>} startProcess */
   static async start(startProcess) {
     realCluster.hide();
-    // The file may have loaded node:test after this package.
+    // The file may run by itself, or have loaded node:test after this package.
     nodeTest.onFailure(printFailure);
     return new Kubernetes(startProcess, await saved(await startProcess()));
   }

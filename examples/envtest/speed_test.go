@@ -49,7 +49,7 @@ func namedStores() [][2]string {
 	return slices.DeleteFunc(stores, func(store [2]string) bool { return store[1] == "" })
 }
 
-func must(b *testing.B, err error) {
+func must(b testing.TB, err error) {
 	if err != nil {
 		b.Helper()
 		b.Fatal(err)

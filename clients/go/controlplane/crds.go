@@ -3,9 +3,13 @@ package controlplane
 // This file removes the waits between the installation of the CRDs and the first custom object.
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"time"
 
@@ -24,9 +28,34 @@ const (
 	newCRDAge = 10 * time.Second
 	// Many large CRDs could take longer than the sleep.
 	backdatingMax = time.Second
+	// The API server refuses a request with this text and this delay until the cache of its resource works.
+	cacheIsFilling = "storage is (re)initializing"
+	retryAfter     = time.Second
 )
 
 var crds = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
+
+func (p *Plane) shortenCRDPoll() {
+	options := &p.environment.CRDInstallOptions
+	options.PollInterval = cmp.Or(options.PollInterval, crdPoll)
+}
+
+// untilCacheWorks sends a list or a watch again while the API server fills its cache, which it begins at the first request
+// for a CRD. That takes milliseconds, but the refusal lets client-go sleep for a second before it does the same.
+func untilCacheWorks(send func() (*http.Response, error)) (*http.Response, error) {
+	for began := time.Now(); ; time.Sleep(crdPoll) {
+		response, err := send()
+		if err != nil || response.StatusCode != http.StatusTooManyRequests || time.Since(began) > retryAfter {
+			return response, err
+		}
+		status, err := io.ReadAll(response.Body)
+		response.Body.Close()
+		if err != nil || !bytes.Contains(status, []byte(cacheIsFilling)) {
+			response.Body = io.NopCloser(bytes.NewReader(status))
+			return response, nil
+		}
+	}
+}
 
 // backdateCRDs makes the CRDs that envtest has just installed look old. A failure only leaves the sleep, so it
 // must not fail the start.

@@ -56,6 +56,9 @@ func (p *Plane) addHooks() {
 
 // afterCRDs runs when envtest has installed the CRDs, and before it installs the webhooks.
 func (p *Plane) afterCRDs() error {
+	if err := p.reused.checkFlags(); err != nil {
+		return err
+	}
 	p.backdateCRDs()
 	if err := p.startControllers(); err != nil {
 		// envtest says before this that it cannot install webhooks.

@@ -81,8 +81,7 @@ func (p *Plane) UseMembers(count int) error {
 
 // beforeStore runs when envtest has found or downloaded its programs, and is about to start the store.
 func (p *Plane) beforeStore() {
-	options := &p.environment.CRDInstallOptions
-	options.PollInterval = cmp.Or(options.PollInterval, crdPoll)
+	p.shortenCRDPoll()
 	// After a failed attempt, the path is that of the script.
 	if server := p.environment.ControlPlane.GetAPIServer(); server.Path != "" && server.Path != p.apiServerScript {
 		p.apiServerPath = server.Path

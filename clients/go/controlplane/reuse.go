@@ -20,6 +20,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -45,6 +46,8 @@ type reusedPlane struct {
 	process *exec.Cmd
 	err     error
 	members int
+	// Those of the API server that kvorum has compared.
+	flags []string
 }
 
 // The last one in this process.
@@ -63,12 +66,14 @@ func (p *Plane) reuse() {
 		return
 	}
 	lastReused = p.reused
+	p.shortenCRDPoll()
 	p.hookClients(p.environment.Config)
 }
 
 func (p *Plane) attach() error {
 	arguments := []string{"kubernetes", "--write-out=json", "--members=" + cmp.Or(os.Getenv("ETCD_TEST_MEMBERS"), "1")}
-	for _, flag := range p.userFlags() {
+	p.reused.flags = p.userFlags()
+	for _, flag := range p.reused.flags {
 		arguments = append(arguments, "--api-server-flags="+flag)
 	}
 	process := exec.Command(p.program, arguments...)
@@ -134,6 +139,14 @@ func (p *Plane) describeAPIServer(certDir string) error {
 	return err
 }
 
+// checkFlags runs in environment.Start.
+func (r *reusedPlane) checkFlags() error {
+	if r != nil && !slices.Equal(r.flags, r.plane.userFlags()) {
+		return fmt.Errorf("the cause is $%s: the flags of the API server have changed after New; set them before it", reuseVariable)
+	}
+	return nil
+}
+
 func (r *reusedPlane) checkMembers(count int) error {
 	if r.err == nil && r.members < count {
 		return fmt.Errorf("the control plane in $%s has fewer members; start it with --members=%d", reuseVariable, count)
@@ -147,7 +160,8 @@ func (r *reusedPlane) releaseIfStopped() {
 	if r == nil || r.process == nil {
 		return
 	}
-	if _, err := os.Stat(r.plane.environment.WebhookInstallOptions.LocalServingCertDir); err != nil {
+	certificates := r.plane.environment.WebhookInstallOptions.LocalServingCertDir
+	if _, err := os.Stat(certificates); err != nil && certificates != "" {
 		// Its error has failed a test already.
 		_ = r.plane.stopControllers()
 		// These fail if the process has ended already.

@@ -59,16 +59,20 @@ var (
 
 func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	isSent := false
+	c, name := parse(request)
 	send := func() (*http.Response, error) {
 		isSent = true
-		return t.next.RoundTrip(withWriter(request))
+		once := func() (*http.Response, error) { return t.next.RoundTrip(withWriter(request)) }
+		if c.verb == "list" || c.verb == "watch" {
+			return untilCacheWorks(once)
+		}
+		return once()
 	}
 	defer func() {
 		if !isSent && request.Body != nil {
 			request.Body.Close()
 		}
 	}()
-	c, name := parse(request)
 	switch {
 	case c.verb == "":
 		return send()

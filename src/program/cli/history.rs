@@ -53,7 +53,8 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
     let login = Login::find();
     let api_server = login.as_ref().map(Login::client).transpose().map_err(Failure::new)?;
     let objects = api_server.as_ref().map(|client| Objects::new(client, None));
-    let mut printer = Printer { flags, login, objects, writers: None, is_empty: true };
+    let mut printer =
+        Printer { flags, client: &client, login, objects, writers: None, is_empty: true };
     client.block_on(list(&client, range, flags.rev.max(1), &mut printer))?;
     if printer.is_empty {
         let hint = if flags.prefix { "" } else { ". For the keys below a prefix, add --prefix" };
@@ -64,6 +65,7 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
 
 struct Printer<'a> {
     flags: &'a Flags,
+    client: &'a Client,
     /// These three exist only in a control plane.
     login: Option<Login>,
     objects: Option<Objects<'a>>,
@@ -80,8 +82,10 @@ impl Printer<'_> {
         mut current: Option<KeyValue>,
     ) -> Result<(), Failure> {
         // The log is read after the last revision was chosen, so it has all requests. An opened snapshot has no log.
-        if std::mem::take(&mut self.is_empty) {
-            self.writers = self.login.as_ref().and_then(|login| Writers::read(&login.audit()).ok());
+        if std::mem::take(&mut self.is_empty)
+            && let Some(login) = &self.login
+        {
+            self.writers = Writers::read(&login.audit(), self.client).await.ok();
         }
         if let Some(objects) =
             self.objects.as_mut().filter(|_| previous.is_some() && current.is_some())

@@ -70,7 +70,7 @@ use self::own_endpoints::OwnEndpoints;
 use self::plane::Plane;
 use self::programs::Programs;
 pub(crate) use self::programs::WantedVersion;
-use self::requests::{Requests, serve_tests, with_report};
+use self::requests::{Requests, run_with_report, serve_tests};
 use self::reset::Resets;
 use self::set_up::set_up;
 use self::show::show;
@@ -216,10 +216,11 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
                         ended = wait_for_signal(options, &mut signals) => ended,
                     };
                 }
-                let command = run_command(&words, &variables, &store.control, &mut signals);
                 match &requests {
-                    Some(requests) => with_report(command, requests).await,
-                    None => command.await,
+                    Some(requests) => {
+                        run_with_report(&words, &variables, requests, &mut signals).await
+                    }
+                    None => run_command(&words, &variables, &store.control, &mut signals).await,
                 }
             };
             let ended = tokio::select! {

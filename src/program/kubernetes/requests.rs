@@ -2,6 +2,7 @@
 //! command that fails.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::future;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -10,9 +11,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tokio::sync::{Mutex, mpsc};
+use tokio::time::timeout;
 
 use super::admission::login::Login;
-use super::command::has_failed;
+use super::command::{has_failed, run_command};
 use super::plane::Plane;
 use super::reset::{Resets, Saved};
 use super::set_up::install;
@@ -26,7 +28,10 @@ use crate::program::terminal::command_line;
 use crate::program::test_cluster::api::{self, PlaneOperation, PlaneRequest};
 use crate::program::test_cluster::process::Variables;
 use crate::program::test_cluster::store::Store;
+use crate::program::test_cluster::supervisor::Signals;
 use crate::program::test_cluster::write_line;
+
+const REPORT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Requests<'a> {
     pub(super) options: &'a Kubernetes,
@@ -88,7 +93,10 @@ impl Requests<'_> {
             let login = Login::of(self.resets.directory);
             failure::report(test, &login, &self.resets.leader().await?).await
         };
-        text.await.unwrap_or_else(|error| {
+        let text = timeout(REPORT_MAX, text).await;
+        let text =
+            text.unwrap_or_else(|_| Err(format!("the store has not answered for {REPORT_MAX:?}")));
+        text.unwrap_or_else(|error| {
             Some(format!("kvorum: cannot show the writes during {}: {error}\n", test.name))
         })
     }
@@ -144,21 +152,25 @@ pub(super) async fn serve_tests(
     match requests.serve(received, Some(at_start)).await {}
 }
 
-/// Shows the writes of a command if it fails by itself.
-pub(super) async fn with_report(
-    command: impl Future<Output = Result<(), Failure>>,
+/// Runs the command, and shows its writes if it fails by itself.
+pub(super) async fn run_with_report(
+    words: &[OsString],
+    variables: &Variables,
     requests: &Requests<'_>,
+    signals: &mut Signals,
 ) -> Result<(), Failure> {
     requests.resets.begin_test().await.map_err(trouble)?;
     let program = requests.options.command.first().and_then(|word| Path::new(word).file_name());
     let name = program.unwrap_or_default().to_string_lossy().into_owned();
     let test = FailedTest { name, began: OffsetDateTime::now_utc() };
-    let ended = command.await;
-    if has_failed(&ended)
-        && let Some(text) = requests.report(&test).await
-    {
+    let ended = run_command(words, variables, &requests.store.control, signals).await;
+    if has_failed(&ended) {
+        let text = tokio::select! {
+            text = requests.report(&test) => text,
+            _ = signals.next() => None,
+        };
         // Standard error may be a closed pipe.
-        let _ = io::stderr().write_all(text.as_bytes());
+        let _ = io::stderr().write_all(text.unwrap_or_default().as_bytes());
     }
     ended
 }

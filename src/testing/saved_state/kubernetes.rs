@@ -126,6 +126,11 @@ pub fn decode(value: &Bytes) -> Option<Value> {
     Some(json!({"apiVersion": kind.api_version, "kind": kind.kind, "metadata": decoded}))
 }
 
+/// Whether the API server has encrypted this value.
+pub fn is_encrypted(value: &[u8]) -> bool {
+    value.starts_with(b"k8s:enc:")
+}
+
 /// Whether this is an object in protobuf, of which [`decode`] returns only a part.
 pub fn is_protobuf(value: &[u8]) -> bool {
     value.starts_with(ENVELOPE)

@@ -113,6 +113,10 @@ fn each_package_reuses_a_running_control_plane_and_shows_the_writes_of_a_failed_
     );
     let (passed, output) = go(&["-test.run=StaleCache|FailedRequestHasNoEffect"]);
     assert!(passed, "{output}");
+    let (passed, output) = run_in("envtest", || {
+        suite(&format!("{ROOT}/target/envtest/envtest.test"), &["-test.v", "-test.run=Reuse"])
+    });
+    assert!(passed && output.contains("--- PASS"), "{output}");
     assert_eq!(fs::read_dir(&failures).unwrap().count(), 6);
 
     let kvorum = kvorum();

@@ -3,6 +3,9 @@
 use std::env;
 use std::ffi::OsString;
 use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::super::admission::login::Login;
 use super::super::client::Client;
@@ -11,6 +14,8 @@ use super::super::user_flags::values_of;
 use crate::program::json::text;
 use crate::program::terminal::command_line;
 
+/// A test can have failed because its API server hangs.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The flags of the API server without which it could not read all objects.
 const NEEDED_FLAGS: [&str; 4] =
     ["emulated-version", "encryption-provider-config", "feature-gates", "runtime-config"];
@@ -48,7 +53,7 @@ pub(in super::super) async fn line(
 }
 
 pub(in super::super) async fn minor_version(client: &Client) -> Option<u32> {
-    let version = client.get("/version").await.ok()?;
+    let version = timeout(ANSWER_MAX, client.get("/version")).await.ok()?.ok()?;
     text(&version, "/gitVersion").split('.').nth(1)?.parse().ok()
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kvorum_testing::saved_state::kubernetes::is_encrypted;
 use serde_json::Value;
 
 use super::super::snapshot::{Record, Revisions, Snapshot};
@@ -13,8 +14,6 @@ pub(super) const CRDS: &str = "/apiextensions.k8s.io/customresourcedefinitions/"
 const API_SERVICES: &str = "/apiregistration.k8s.io/apiservices/";
 /// Each cluster has this key.
 const OF_EACH_CLUSTER: &str = "/namespaces/kube-system";
-/// An encrypted value begins with this, and then names its provider.
-const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 #[derive(Default)]
 pub(in super::super) struct Inventory {
@@ -80,7 +79,7 @@ impl Inventory {
 
 /// CRDs and APIServices are stored as JSON.
 fn entry(key: &str, value: &Bytes) -> Option<Entry> {
-    if value.starts_with(ENCRYPTED) {
+    if is_encrypted(value) {
         return Some(Entry::Encrypted);
     }
     if !key.contains(CRDS) && !key.contains(API_SERVICES) {

@@ -3,7 +3,7 @@
 //! ```text
 //! audit/policy.json      what the API server logs
 //! audit/requests*.log    one request per line. The API server rotates these files
-//! audit/resets           one line per reset: the revisions before and after it, and the time of its end
+//! audit/resets-CLUSTER   one line per reset: the revisions before and after it, and the time of its end
 //! ```
 //!
 //! The log has the objects of requests and responses, including Secrets, so only the owner may read its parent directory.
@@ -14,7 +14,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use kvorum::pb::etcdserverpb::RangeRequest;
+use kvorum::pb::etcdserverpb::{RangeRequest, ResponseHeader};
 use kvorum::saved_state::Store;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -29,7 +29,6 @@ pub(crate) const WORDS: [&str; 2] = ["test-cluster", "audit-flags"];
 /// The size of a file of the log. One full file is kept beside the current one.
 const FILE_MEGABYTES_MAX: u32 = 32;
 const POLICY: &str = "policy.json";
-const RESETS: &str = "resets";
 
 pub(crate) struct Audit {
     directory: PathBuf,
@@ -85,20 +84,25 @@ impl Audit {
         store: &impl Store,
         reset: impl Future<Output = T>,
     ) -> T {
-        let before = revision_of(store).await;
+        let before = header_of(store).await;
         let result = reset.await;
-        if let (Some(before), Some(after)) = (before, revision_of(store).await) {
-            let line =
-                format!("{before} {after} {}\n", OffsetDateTime::now_utc().unix_timestamp_nanos());
-            let file = File::options().append(true).create(true).open(self.directory.join(RESETS));
+        if let (Some(before), Some(after)) = (before, header_of(store).await) {
+            let now = OffsetDateTime::now_utc().unix_timestamp_nanos();
+            let line = format!("{} {} {now}\n", before.revision, after.revision);
+            let file = File::options().append(true).create(true).open(self.file_of_resets(after));
             // Without the line, a failure only shows more writes.
             let _ = file.and_then(|mut file| file.write_all(line.as_bytes()));
         }
         result
     }
 
+    /// A command in the control plane's terminal can be meant for another store.
+    fn file_of_resets(&self, header: ResponseHeader) -> PathBuf {
+        self.directory.join(format!("resets-{:x}", header.cluster_id))
+    }
+
     /// The oldest first.
-    pub(super) fn resets(&self) -> Vec<Reset> {
+    pub(super) async fn resets(&self, store: &impl Store) -> Vec<Reset> {
         let parse = |line: &str| {
             let mut words = line.split(' ');
             Some(Reset {
@@ -108,7 +112,10 @@ impl Audit {
                     .ok()?,
             })
         };
-        let text = fs::read_to_string(self.directory.join(RESETS)).unwrap_or_default();
+        let text = header_of(store)
+            .await
+            .and_then(|header| fs::read_to_string(self.file_of_resets(header)).ok());
+        let text = text.unwrap_or_default();
         text.lines().filter_map(parse).collect()
     }
 
@@ -131,9 +138,9 @@ impl Audit {
     }
 }
 
-async fn revision_of(store: &impl Store) -> Option<i64> {
+async fn header_of(store: &impl Store) -> Option<ResponseHeader> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    Some(store.range(request).await.ok()?.header?.revision)
+    store.range(request).await.ok()?.header
 }
 
 /// Only the response to a write tells its revision. Reads are logged because one can be forbidden.

@@ -89,7 +89,7 @@ pub(in super::super) async fn report(
     store: &kvorum::Client,
 ) -> Result<Option<String>, String> {
     let audit = login.audit();
-    let resets = audit.resets();
+    let resets = audit.resets(store).await;
     let reset = resets.iter().rfind(|reset| reset.ended <= test.began).or(resets.first());
     let reset = reset.ok_or("no test has begun; reset the control plane first")?;
     let began = test.began.max(reset.ended);
@@ -105,8 +105,9 @@ pub(in super::super) async fn report(
         writes.push(compare(stored, &mut objects).await);
     }
     // The API server logs a request after its write, so the log is read last.
-    let writers =
-        Writers::read(&audit).map_err(|error| format!("cannot read the audit log: {error}"))?;
+    let writers = Writers::read(&audit, store)
+        .await
+        .map_err(|error| format!("cannot read the audit log: {error}"))?;
     let mut lines = list::lines(&writes, &writers, period);
     if !history.is_complete {
         lines.retain(|line| line.revision > history.revisions.oldest);
@@ -123,6 +124,10 @@ pub(in super::super) async fn report(
     if !audit.is_enabled() {
         text += &format!(
             "The writers are {UNKNOWN} and refused requests are missing, because the API server has your own --audit-* flags.\n"
+        );
+    } else if writers.requests.first().is_some_and(|oldest| oldest.ended > began) {
+        text += &format!(
+            "The first writers are {UNKNOWN} and the first refused requests are missing, because the audit log was full.\n"
         );
     }
     text += &match save(&test.name, &lines, &history) {

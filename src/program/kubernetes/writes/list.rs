@@ -1,7 +1,5 @@
 //! The lines that say what has happened in a test: its writes, and the requests that were refused or had no effect.
 
-use std::ptr;
-
 use kvorum::saved_state::{ChangeKind, Field};
 use serde_json::json;
 use time::OffsetDateTime;
@@ -73,7 +71,7 @@ impl Period {
 pub(super) fn lines(writes: &[Write], writers: &Writers, period: Period) -> Vec<Line> {
     let others = writers.requests.iter().filter(|request| {
         (period.began..=period.ended).contains(&request.ended)
-            && changes_nothing(request, writers, period)
+            && matches!(request.outcome, Outcome::Refused { .. } | Outcome::Unchanged)
     });
     let mut others = others.peekable();
     let (mut lines, mut revision, mut time) = (Vec::new(), period.revision, None);
@@ -94,20 +92,6 @@ pub(super) fn lines(writes: &[Write], writers: &Writers, period: Period) -> Vec<
     }
     lines.extend(others.map(|request| of_request(request, revision, period)));
     lines
-}
-
-fn changes_nothing(request: &Request, writers: &Writers, period: Period) -> bool {
-    match request.outcome {
-        Outcome::Refused { .. } | Outcome::Unchanged => true,
-        Outcome::Stored { revision, .. } => {
-            revision <= period.revision
-                || !writers
-                    .causes_of_revision(revision)
-                    .iter()
-                    .any(|cause| ptr::eq(*cause, request))
-        }
-        _ => false,
-    }
 }
 
 fn of_request(request: &Request, revision: i64, period: Period) -> Line {

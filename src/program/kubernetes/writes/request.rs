@@ -41,7 +41,7 @@ pub(super) enum Outcome {
         uid: String,
         revision: i64,
     },
-    /// The object has the revision that the request has named.
+    /// The object had its revision before the request.
     Unchanged,
     /// The object with this UID is gone.
     Deleted(String),
@@ -58,9 +58,10 @@ impl Request {
         let (verb, writer) = (text(entry, "/verb"), writer(entry));
         let is_write = WRITES.contains(&verb);
         let outcome = match field(entry, "/responseStatus/code").as_u64()? {
-            ..400 if is_write && parameter(entry, "dryRun").is_none() => effect(entry)?,
+            ..400 if is_write && !is_dry_run(entry) => effect(entry)?,
             ..400 => return None,
-            404 | 410 if !is_write => return None,
+            // Clients expect these, and the last one comes while a cache of the API server is new.
+            404 | 410 | 429 if !is_write => return None,
             // These retry by themselves, and kvorum's probes of policies are meant to be refused.
             _ if text(entry, "/user/username") == API_SERVER || writer == "kvorum" => return None,
             code => Outcome::Refused { code, reason: reason(entry) },
@@ -92,6 +93,15 @@ fn parameter(entry: &Value, name: &str) -> Option<String> {
     let (_, query) = text(entry, "/requestURI").split_once('?')?;
     let mut parameters = url::form_urlencoded::parse(query.as_bytes());
     parameters.find(|(given, _)| given == name).map(|(_, value)| value.into_owned())
+}
+
+/// A delete and an eviction have their options in the body.
+fn is_dry_run(entry: &Value) -> bool {
+    let in_body = ["/requestObject/dryRun", "/requestObject/deleteOptions/dryRun"];
+    let has_options = text(entry, "/verb").starts_with("delete")
+        || text(entry, "/objectRef/subresource") == "eviction";
+    parameter(entry, "dryRun").is_some()
+        || (has_options && in_body.iter().any(|pointer| items(entry, pointer).next().is_some()))
 }
 
 fn program(entry: &Value) -> &str {

@@ -48,7 +48,7 @@ pub(super) fn whole(lines: &[Line]) -> String {
 pub(super) fn screen(lines: &[Line]) -> String {
     let all = lines.iter().filter(|line| line.sort != Sort::Heartbeat);
     let mut shown = Vec::from_iter(all.map(|line| Shown { line, folded: 0, is_repeated: false }));
-    fold(&mut shown, |line| (similarity(line), &line.name));
+    fold(&mut shown, |line| (similarity(line), &line.name, reason(line)));
     shown.iter_mut().for_each(|one| one.is_repeated = one.folded > 0);
     if shown.len() > LINES_MAX {
         fold(&mut shown, similarity);
@@ -73,6 +73,13 @@ pub(super) fn screen(lines: &[Line]) -> String {
 
 fn similarity(line: &Line) -> (Sort, &str, &str, &str, &str) {
     (line.sort, &line.writer, &line.verb, &line.kind, &line.paths)
+}
+
+fn reason(line: &Line) -> &str {
+    match line.details.first() {
+        Some(Detail::Text(text)) => text,
+        _ => "",
+    }
 }
 
 /// Keeps the first and the last of many lines with one key. The last one shows the state in which the test has ended.

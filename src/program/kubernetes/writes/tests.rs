@@ -130,6 +130,39 @@ fn a_write_without_effect_is_not_the_writer_and_concurrent_ones_are_all_named() 
 }
 
 #[test]
+fn a_write_without_effect_is_not_the_writer_if_the_log_lacks_the_real_one() {
+    let mut plane = Plane::default();
+    plane.store(Some(&map("a", 1)), Some(&map("a", 2)));
+    plane.patch("manager", 20, &map("b", 1), &map("b", 2));
+    plane.request("innocent", "patch", [25, 30], &map("a", 2), 11);
+    plane.store(Some(&map("b", 2)), Some(&map("b", 1)));
+    plane.resets.push(Reset { before: 12, after: 13, ended: at(40) });
+    plane.request("innocent", "patch", [45, 50], &map("b", 1), 13);
+    assert_eq!(
+        plane.screen(),
+        [
+            "11 0.00s unknown update ConfigMap shop/a .data.size: 1 -> 2",
+            "12 0.02s manager patch ConfigMap shop/b .data.size: 1 -> 2",
+            "13 0.03s innocent patch configmaps shop/a changes nothing",
+            "13 0.05s innocent patch configmaps shop/b changes nothing",
+        ]
+    );
+}
+
+#[test]
+fn refusals_with_different_reasons_are_all_shown() {
+    let mut plane = Plane::default();
+    for number in 1..=5 {
+        plane.refuse(
+            number,
+            &map("a", 1),
+            json!({ "code": 422, "message": format!("field {number}") }),
+        );
+    }
+    assert_eq!(plane.screen().len(), 5);
+}
+
+#[test]
 fn the_writer_of_a_deletion_is_the_one_that_has_ended_it() {
     let mut plane = Plane::default();
     let held = object("Widget", "a", json!({ "metadata": { "finalizers": ["x"] } }));
@@ -142,6 +175,8 @@ fn the_writer_of_a_deletion_is_the_one_that_has_ended_it() {
     plane.request("impatient", "delete", [15, 20], &terminating, revision);
     plane.store(Some(&terminating), None);
     plane.request("manager", "patch", [25, 30], &released, revision);
+    plane.request("dry", "delete", [31, 32], &map("b", 1), 0)["requestObject"] =
+        json!({ "dryRun": ["All"] });
     plane.store(Some(&map("b", 1)), None);
     plane.request("cleaner", "delete", [35, 40], &map("b", 1), 0)["responseObject"] =
         json!({ "kind": "Status", "details": { "uid": "b" } });

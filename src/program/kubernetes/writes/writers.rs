@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::io;
 
 use kvorum::pb::mvccpb::KeyValue;
-use kvorum::saved_state::{Change, ChangeKind};
-use kvorum_testing::saved_state::kubernetes::decode;
+use kvorum::saved_state::{Change, ChangeKind, Store};
+use kvorum_testing::saved_state::kubernetes::{decode, is_encrypted};
 
 use super::audit::{Audit, Reset};
 use super::request::{Outcome, Request};
@@ -19,6 +19,7 @@ pub(crate) struct Write {
     pub(super) revision: i64,
     /// Empty unless the value is a Kubernetes object.
     pub(super) uid: String,
+    is_encrypted: bool,
     pub(crate) change: Change,
 }
 
@@ -31,7 +32,13 @@ impl Write {
     ) -> Write {
         let object = current.as_ref().or(previous).and_then(|kv| decode(&kv.value));
         let uid = text(&object.unwrap_or_default(), "/metadata/uid").to_owned();
-        Write { revision, uid, change: Change::between(previous, current, shows_secrets) }
+        let is_encrypted = current.as_ref().is_some_and(|kv| is_encrypted(&kv.value));
+        Write {
+            revision,
+            uid,
+            is_encrypted,
+            change: Change::between(previous, current, shows_secrets),
+        }
     }
 
     pub(super) fn changes_field(&self, prefix: &str) -> bool {
@@ -62,11 +69,12 @@ pub(crate) struct Writers {
 
 impl Writers {
     /// Knows the requests that have ended so far. Blocks.
-    pub(crate) fn read(audit: &Audit) -> io::Result<Writers> {
-        Ok(Writers::new(audit.requests()?, audit.resets()))
+    pub(crate) async fn read(audit: &Audit, store: &impl Store) -> io::Result<Writers> {
+        Ok(Writers::new(audit.requests()?, audit.resets(store).await))
     }
 
-    pub(super) fn new(requests: Vec<Request>, resets: Vec<Reset>) -> Writers {
+    pub(super) fn new(mut requests: Vec<Request>, resets: Vec<Reset>) -> Writers {
+        mark_unchanged(&mut requests, &resets);
         let mut claims: HashMap<Claim, Vec<usize>> = HashMap::new();
         for (at, request) in requests.iter().enumerate() {
             let mut add = |claim| claims.entry(claim).or_default().push(at);
@@ -102,11 +110,10 @@ impl Writers {
 
     /// The requests that can have caused a write.
     pub(super) fn causes(&self, write: &Write) -> Vec<&Request> {
-        let Write { revision, uid, change } = write;
-        let mut direct = self.causes_of_revision(*revision);
+        let Write { revision, uid, is_encrypted, change } = write;
+        let mut direct = self.with(&Claim::Revision(*revision));
         direct.retain(|request| match &request.outcome {
-            // An encrypted value has no UID.
-            Outcome::Stored { uid: own, .. } => own == uid || change.object.is_none(),
+            Outcome::Stored { uid: own, .. } => own == uid || *is_encrypted,
             _ => false,
         });
         if !direct.is_empty() || uid.is_empty() {
@@ -129,15 +136,13 @@ impl Writers {
             vec![Claim::Eviction(pod)]
         };
         let mut found = claims.iter().map(|claim| self.of_same_test(claim, *revision));
-        found.find(|requests| !requests.is_empty()).unwrap_or_default()
-    }
-
-    /// A write without effect gets the current revision too. It cannot be the cause if it began after another had ended.
-    pub(super) fn causes_of_revision(&self, revision: i64) -> Vec<&Request> {
-        let mut requests = self.with(&Claim::Revision(revision));
-        let first_end = requests.first().map(|first| first.ended);
-        requests.retain(|request| Some(request.began) <= first_end);
-        requests
+        let mut causes = found.find(|requests| !requests.is_empty()).unwrap_or_default();
+        if change.kind != ChangeKind::Deleted {
+            // A later request has found the deletion in progress.
+            let first_end = causes.first().map(|first| first.ended);
+            causes.retain(|request| Some(request.began) <= first_end);
+        }
+        causes
     }
 
     /// A reset brings an object back with its UID, so each test can delete it.
@@ -155,5 +160,32 @@ impl Writers {
     fn with(&self, claim: &Claim) -> Vec<&Request> {
         let positions = self.claims.get(claim).into_iter().flatten();
         positions.filter_map(|at| self.requests.get(*at)).collect()
+    }
+}
+
+/// A write without effect gets the current revision of its object too. It is known by that the store had reached this
+/// revision before the request began.
+fn mark_unchanged(requests: &mut [Request], resets: &[Reset]) {
+    let responses = requests.iter().filter_map(|request| match request.outcome {
+        Outcome::Stored { revision, .. } => Some((request.ended, revision)),
+        _ => None,
+    });
+    let mut reached =
+        Vec::from_iter(responses.chain(resets.iter().map(|reset| (reset.ended, reset.after))));
+    reached.sort_unstable();
+    let mut highest = 0;
+    for (_, revision) in &mut reached {
+        highest = highest.max(*revision);
+        *revision = highest;
+    }
+    for request in requests {
+        let earlier =
+            reached.split_at(reached.partition_point(|(time, _)| *time < request.began)).0;
+        if let (Outcome::Stored { revision, .. }, Some((_, highest))) =
+            (&request.outcome, earlier.last())
+            && revision <= highest
+        {
+            request.outcome = Outcome::Unchanged;
+        }
     }
 }
