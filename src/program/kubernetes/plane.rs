@@ -41,8 +41,10 @@ const EXIT_INTERVAL: Duration = Duration::from_millis(200);
 /// Kubernetes 1.38, the hooks that create them first sleep for a second.
 const SERVES: &str = "/readyz?exclude=poststarthook/rbac/bootstrap-roles\
     &exclude=poststarthook/scheduling/bootstrap-system-priority-classes";
-/// The informers of the API server never sync if one of their objects is encrypted. Reads do not need them.
+/// These checks never succeed if the API server cannot read one of their objects, because it is encrypted or of a later
+/// version. Clients do not need them.
 const SERVES_SNAPSHOT: &str = "/readyz?exclude=informer-sync\
+    &exclude=poststarthook/priority-and-fairness-config-producer\
     &exclude=poststarthook/scheduling/bootstrap-system-priority-classes";
 /// The objects that show that the controller manager works, and that a first pod needs.
 const OF_CONTROLLERS: [&str; 2] = [

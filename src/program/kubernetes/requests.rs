@@ -48,7 +48,7 @@ impl Requests<'_> {
         mut requests: mpsc::Receiver<PlaneRequest>,
         mut at_start: Option<Saved>,
     ) -> Infallible {
-        let mut saved = None;
+        let (mut saved, mut failures) = (None, failure::chosen_directory());
         while let Some(PlaneRequest { operation, answer }) = requests.recv().await {
             let result = match (operation, &mut saved) {
                 (PlaneOperation::Save, saved) => {
@@ -63,17 +63,18 @@ impl Requests<'_> {
                 }
                 (PlaneOperation::Reset, None) => Err("nothing is saved; save first".to_owned()),
                 (PlaneOperation::Failure { name, began }, _) => {
-                    let test = FailedTest { name, began };
+                    let test = FailedTest { name, began, directory: failures.clone() };
                     let text = self.report(&test).await;
                     Ok(json!({ "text": text.unwrap_or_else(|| failure::nothing_written(&test)) }))
                 }
-                (PlaneOperation::Attach { directory, manifests }, saved) => {
+                (PlaneOperation::Attach { directory, manifests, failures: of_suite }, saved) => {
                     match at_start
                         .as_mut()
                         .filter(|_| Path::new(&directory) == self.resets.directory)
                     {
                         Some(at_start) => {
                             *saved = None;
+                            failures = of_suite;
                             self.attach(at_start, &manifests).await
                         }
                         None => Err("it has stopped; start it again".to_owned()),
@@ -160,9 +161,12 @@ pub(super) async fn run_with_report(
     signals: &mut Signals,
 ) -> Result<(), Failure> {
     requests.resets.begin_test().await.map_err(trouble)?;
-    let program = requests.options.command.first().and_then(|word| Path::new(word).file_name());
-    let name = program.unwrap_or_default().to_string_lossy().into_owned();
-    let test = FailedTest { name, began: OffsetDateTime::now_utc() };
+    let name = name_of(&requests.options.command);
+    let test = FailedTest {
+        name,
+        began: OffsetDateTime::now_utc(),
+        directory: failure::chosen_directory(),
+    };
     let ended = run_command(words, variables, &requests.store.control, signals).await;
     if has_failed(&ended) {
         let text = tokio::select! {
@@ -173,4 +177,12 @@ pub(super) async fn run_with_report(
         let _ = io::stderr().write_all(text.unwrap_or_default().as_bytes());
     }
     ended
+}
+
+/// The program, and its script if it has one. Another argument could be a password.
+fn name_of(command: &[OsString]) -> String {
+    let script = command.get(1).filter(|word| Path::new(word).is_file());
+    let files =
+        command.first().into_iter().chain(script).filter_map(|word| Path::new(word).file_name());
+    Vec::from_iter(files.map(|file| file.to_string_lossy())).join(" ")
 }

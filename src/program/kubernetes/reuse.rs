@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 
 use super::command::{self, wait_for_signal};
 use super::variables::{self, StoreAccess, ready_line};
+use super::writes::failure::chosen_directory;
 use super::{Kubernetes, Name, Route, WantedVersion, trouble, unwritable};
 use crate::program::failure::Failure;
 use crate::program::json::{field, items, text};
@@ -103,6 +104,7 @@ pub(super) fn attach(options: &Kubernetes, given: &Path) -> Result<(), Failure> 
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.append_pair("directory", text(&offer, "/directory"));
     query.extend_pairs(manifests.iter().map(|path| ("apply", path)));
+    query.extend_pairs(chosen_directory().iter().map(|path| ("failures", path.to_string_lossy())));
     let store = request::post_form(text(&offer, "/control"), "kubernetes/attach", &query.finish())
         .map_err(|error| {
             trouble(format!("cannot use the control plane in ${VARIABLE}: {error}"))
@@ -153,7 +155,13 @@ fn check_flags(options: &Kubernetes, offer: &Value) -> Result<(), String> {
     flags.extend(options.version.iter().map(|version| format!("--kubernetes-version={version}")));
     let words = ["kvorum".to_owned(), "kubernetes".to_owned()].into_iter().chain(flags);
     Err(format!(
-        "the control plane in ${VARIABLE} has other flags than this suite needs; start it like this: {}",
+        "the control plane in ${VARIABLE} (Kubernetes {}, --members={}{}) has other flags than this suite needs; start \
+         it like this: {}",
+        text(offer, "/release"),
+        field(offer, "/members"),
+        String::from_iter(
+            items(offer, "/flags").filter_map(Value::as_str).flat_map(|flag| [" ", flag])
+        ),
         command_line(&Vec::from_iter(words.map(OsString::from)))
     ))
 }

@@ -34,9 +34,13 @@ pub(super) async fn show(
         let store = Store::start_own(builder, 0).await?;
         let inventory = prepared.into_inventory();
         let started = Plane::start(options, programs, &store, Some(&inventory)).await;
-        let (plane, client, egress) = started.map_err(|error| {
-            format!("{error}\nIf the file is from another version of Kubernetes, give that to --kubernetes-version")
-        })?;
+        // Otherwise the user's flags are the likelier cause.
+        let hint = if options.api_server_flags.is_empty() {
+            "\nIf the file is from another version of Kubernetes, give that to --kubernetes-version"
+        } else {
+            ""
+        };
+        let (plane, client, egress) = started.map_err(|error| error + hint)?;
         Ok((store, inventory, plane, Arc::new(client), egress))
     };
     let (store, inventory, plane, client, egress) = tokio::select! {

@@ -54,7 +54,7 @@ impl Snapshot {
             file.check_hash().map_err(|error| error.to_string())?;
         }
         let database = file.database().map_err(|error| {
-            format!("{error}. Give a file of `etcdctl snapshot save`, and unpack it first if it is compressed")
+            format!("{error}. Give the .db file of a failed test, or a file of `etcdctl snapshot save` that is not compressed")
         })?;
         Ok(Snapshot { file, database })
     }

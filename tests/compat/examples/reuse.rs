@@ -77,7 +77,7 @@ fn each_package_reuses_a_running_control_plane_and_shows_the_writes_of_a_failed_
         fs::write(directory.join(name), text).unwrap();
     }
     let mut start = Command::new(kvorum());
-    start.arg("kubernetes").env("KUBEBUILDER_ASSETS", assets()).env("KVORUM_FAILURES", &failures);
+    start.arg("kubernetes").env("KUBEBUILDER_ASSETS", assets());
     let (plane, line) = Running::start(&mut start, "KVORUM_REUSE=");
     let reused = line.split_once("KVORUM_REUSE=").unwrap().1;
     // No suite can start an API server of its own.

@@ -73,6 +73,8 @@ class Kubernetes:
         self._binary, self._flags, self._directory = binary, flags, os.getcwd()
         self._start_timeout, self._timeout = start_timeout, timeout
         self._has_own_save = False
+        # That of the fixture kvorum_kubernetes is idle during the tests without this fixture.
+        self._is_idle = False
         self._after_restart: Callable[[], None] = lambda: None
         self._start()
 

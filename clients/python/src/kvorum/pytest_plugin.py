@@ -88,7 +88,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
         _take_failures()
     report = (yield).get_result()
     if report.failed and call.when != "teardown":
-        for plane in Kubernetes._open:
+        for plane in [one for one in Kubernetes._open if not one._is_idle]:
             # A control plane can outlive a test without a reset, and a test can reset it.
             text = plane._describe_failure(item.name, item.stash.get(_BEGAN, call.start))
             report.sections.append(("kvorum", text))
@@ -193,6 +193,8 @@ def kvorum_kubernetes(
     with pytest.MonkeyPatch.context() as patch:
         direct_clients(plane, patch)
         plane._after_restart = lambda: direct_clients(plane, patch)
+        plane._is_idle = False
         yield plane
+        plane._is_idle = True
         plane._after_restart = lambda: None
     sys.stderr.write(plane._process.take_log())

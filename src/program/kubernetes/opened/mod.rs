@@ -52,6 +52,12 @@ pub(super) struct Prepared {
 impl Opened {
     /// Blocks.
     pub(super) fn prepare(&self) -> Result<Prepared, String> {
+        if self.file.is_dir() {
+            return Err(format!(
+                "{} is a directory; give a snapshot file, or member/snap/db from the data directory of a stopped etcd",
+                self.file.display()
+            ));
+        }
         let (name, snapshot) = (self.file.display(), Snapshot::open(&self.file)?);
         let (inventory, Revisions { oldest, newest }) =
             Inventory::read(&snapshot, self.revision.unwrap_or(i64::MAX))?;
@@ -150,5 +156,7 @@ pub(super) fn api_server_flags(
         flag("etcd-compaction-interval", "0"),
         // A cache would hold the whole cluster in memory, and never begin to work if one object cannot be read.
         flag("watch-cache", "false"),
+        // The limits in the file would apply to the reader.
+        flag("enable-priority-and-fairness", "false"),
     ])
 }

@@ -51,7 +51,7 @@ pub(in super::super) async fn warn_of_the_rest(inventory: &Inventory, client: &C
         ));
     }
     let Some(own) = minor_version(client).await else { return };
-    let harm = "so objects can lack fields or have other defaults";
+    let harm = "so it can omit resources and fields, or add defaults";
     if let Some(other) = version_of_cluster(client).await {
         if other != own {
             warn(&format!(

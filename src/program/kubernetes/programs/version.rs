@@ -55,9 +55,10 @@ impl fmt::Display for WantedVersion {
 }
 
 impl Release {
-    /// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
+    /// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`. Before 1.28, kubectl
+    /// prints a struct with `GitVersion:"v1.24.3"`.
     pub(super) fn find_in(text: &str) -> Option<Release> {
-        text.split([' ', '\n', '+']).find_map(Release::parse)
+        text.split([' ', '\n', '+', '"']).find_map(Release::parse)
     }
 
     pub(super) fn parse(text: &str) -> Option<Release> {
@@ -126,6 +127,12 @@ impl fmt::Display for Release {
 #[cfg(test)]
 mod tests {
     use super::WantedVersion;
+
+    #[test]
+    fn the_version_of_an_old_kubectl_is_found() {
+        let printed = r#"Client Version: version.Info{Major:"1", Minor:"24", GitVersion:"v1.24.3", GoVersion:"go1.18.3"}"#;
+        assert!(WantedVersion::Minor(24).accepts_text(printed));
+    }
 
     #[test]
     fn a_version_is_read_as_people_write_it_and_never_becomes_a_path() {

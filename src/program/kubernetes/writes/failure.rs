@@ -31,8 +31,9 @@ pub(crate) const WORDS: [&str; 2] = ["test-cluster", "failure"];
 
 /// The variable with the directory for the files.
 const DIRECTORY: &str = "KVORUM_FAILURES";
-/// The files of so many failures are kept.
+/// The files of so many failures are kept, and of more if they are from the running suite, which has printed their paths.
 const FAILURES_MAX: usize = 10;
+const FAILURES_OF_SUITE_MAX: usize = 50;
 /// The name of a file has this, the time in so many digits, and at most so much of the test's name.
 const FILE_PREFIX: &str = "kvorum-";
 const TIME_DIGITS: usize = 16;
@@ -45,6 +46,8 @@ const CONVERSION_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct FailedTest {
     pub(crate) name: String,
     pub(crate) began: OffsetDateTime,
+    /// For its files, if not the default one.
+    pub(crate) directory: Option<PathBuf>,
 }
 
 /// One put or delete.
@@ -69,13 +72,22 @@ pub(crate) fn run(words: &[OsString]) -> Result<String, Failure> {
         return Err(Failure::usage("only kvorum's package for Go can use this command"));
     };
     let began = time_of(&began.to_string_lossy()).map_err(Failure::usage)?;
-    let test = FailedTest { name: name.to_string_lossy().into_owned(), began };
+    let test = FailedTest {
+        name: name.to_string_lossy().into_owned(),
+        began,
+        directory: chosen_directory(),
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(no_thread)?.block_on(async {
         let store = kvorum::Client::connect(&*endpoint.to_string_lossy()).await;
         let text = report(&test, &login, &store.map_err(Failure::new)?).await;
         Ok(text.map_err(Failure::new)?.unwrap_or_else(|| nothing_written(&test)))
     })
+}
+
+/// The directory that the environment of this process names.
+pub(in super::super) fn chosen_directory() -> Option<PathBuf> {
+    std::path::absolute(env::var_os(DIRECTORY)?).ok()
 }
 
 pub(in super::super) fn nothing_written(test: &FailedTest) -> String {
@@ -130,7 +142,7 @@ pub(in super::super) async fn report(
             "The first writers are {UNKNOWN} and the first refused requests are missing, because the audit log was full.\n"
         );
     }
-    text += &match save(&test.name, &lines, &history) {
+    text += &match save(test, &lines, &history, resets.first().map_or(began, |first| first.ended)) {
         Ok([list, snapshot]) => format!(
             "All writes and fields are in {}\nThis command opens the cluster as it was after the last line. Give --at the \
              revision of another line, and add -- kubectl or -- k9s:\n  {}\n",
@@ -183,9 +195,14 @@ async fn compare(stored: Stored, objects: &mut Objects<'_>) -> Write {
 }
 
 /// Returns the paths of the list and of the snapshot. Only the owner can read them, because the snapshot has Secrets.
-fn save(test: &str, lines: &[Line], history: &History) -> Result<[PathBuf; 2], String> {
-    let directory = match env::var_os(DIRECTORY).filter(|value| !value.is_empty()) {
-        Some(given) => std::path::absolute(given).map_err(|error| error.to_string())?,
+fn save(
+    test: &FailedTest,
+    lines: &[Line],
+    history: &History,
+    suite_began: OffsetDateTime,
+) -> Result<[PathBuf; 2], String> {
+    let directory = match &test.directory {
+        Some(given) => given.clone(),
         None => cache_root()?.join("failures"),
     };
     let unwritable = |error: io::Error| format!("cannot write to {}: {error}", directory.display());
@@ -196,22 +213,25 @@ fn save(test: &str, lines: &[Line], history: &History) -> Result<[PathBuf; 2], S
     history.snapshot.copy(history.revisions, Some, &mut snapshot)?;
 
     let words =
-        test.split(|char: char| !char.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+        test.name.split(|char: char| !char.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let mut name = Vec::from_iter(words).join("-");
     name.truncate(NAME_CHARS_MAX);
-    let micros = OffsetDateTime::now_utc().unix_timestamp_nanos() / 1000;
-    let stem = directory.join(format!("{FILE_PREFIX}{micros:0TIME_DIGITS$}-{name}"));
+    let stem = directory.join(file_prefix(OffsetDateTime::now_utc()) + &name);
     let paths = ["txt", "db"].map(|extension| stem.with_extension(extension));
     for (file, path) in [list, snapshot].into_iter().zip(&paths) {
         file.persist(path).map_err(|failed| unwritable(failed.error))?;
     }
     // Another suite may be deleting the same files.
-    let _ = delete_oldest(&directory);
+    let _ = delete_oldest(&directory, suite_began);
     Ok(paths)
 }
 
+fn file_prefix(time: OffsetDateTime) -> String {
+    format!("{FILE_PREFIX}{:0TIME_DIGITS$}-", time.unix_timestamp_nanos() / 1000)
+}
+
 /// The directory can have other files too.
-pub(super) fn delete_oldest(directory: &Path) -> io::Result<()> {
+pub(super) fn delete_oldest(directory: &Path, suite_began: OffsetDateTime) -> io::Result<()> {
     let is_snapshot = |name: &str| {
         let rest = name.strip_prefix(FILE_PREFIX).filter(|rest| rest.ends_with(".db"));
         let time = rest.and_then(|rest| rest.split_once('-')).map_or("", |(time, _)| time);
@@ -225,7 +245,10 @@ pub(super) fn delete_oldest(directory: &Path) -> io::Result<()> {
         }
     }
     snapshots.sort_unstable();
-    for snapshot in snapshots.iter().rev().skip(FAILURES_MAX) {
+    let first_of_suite = directory.join(file_prefix(suite_began));
+    let of_suite = snapshots.iter().filter(|path| **path >= first_of_suite).count();
+    for snapshot in snapshots.iter().rev().skip(of_suite.clamp(FAILURES_MAX, FAILURES_OF_SUITE_MAX))
+    {
         fs::remove_file(snapshot)?;
         fs::remove_file(snapshot.with_extension("txt"))?;
     }

@@ -1,7 +1,7 @@
 //! The lines that say what has happened in a test: its writes, and the requests that were refused or had no effect.
 
 use kvorum::saved_state::{ChangeKind, Field};
-use serde_json::json;
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::request::{Outcome, Request};
@@ -16,6 +16,8 @@ const BOOKKEEPING: [&str; 4] = [
     ".metadata.resourceVersion",
     ".metadata.uid",
 ];
+/// A longer value is often a hash or a certificate.
+const SHORT_VALUE_BYTES_MAX: usize = 60;
 /// The ends of the fields with which a client shows that it is alive.
 const HEARTBEATS: [&str; 3] = [".renewTime", ".lastHeartbeatTime", ".lastProbeTime"];
 
@@ -172,6 +174,7 @@ fn of_write(
 
 /// A screen has room only for the first fields, so those that tell most come first.
 fn rank(field: &Field, kind: ChangeKind) -> u8 {
+    let is_long = |value: &Value| value.to_string().len() > SHORT_VALUE_BYTES_MAX;
     match field.path.as_str() {
         ".metadata.deletionTimestamp" | ".reason" | ".message" => 0,
         path if path.ends_with("last-applied-configuration") => 4,
@@ -183,6 +186,7 @@ fn rank(field: &Field, kind: ChangeKind) -> u8 {
         }
         _ if field.saved.is_none() && field.current == Some(json!({})) => 3,
         path if kind == ChangeKind::Added && path.starts_with(".metadata.") => 2,
+        _ if [&field.saved, &field.current].into_iter().flatten().any(is_long) => 2,
         _ => 1,
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Request {
     pub(super) verb: String,
     /// As in an RBAC rule, such as `deployments/status`.
     pub(super) resource: String,
-    /// `NAMESPACE/NAME`, or the part of it that the request has.
+    /// `NAMESPACE/NAME`, `NAME`, or `in NAMESPACE`.
     pub(super) name: String,
     pub(super) outcome: Outcome,
 }
@@ -73,6 +73,10 @@ impl Request {
         // A namespace is its own namespace there.
         let name = match text(entry, "/objectRef/resource") {
             "namespaces" => text(entry, "/objectRef/name").to_owned(),
+            _ if text(entry, "/objectRef/name").is_empty() => field(entry, "/objectRef/namespace")
+                .as_str()
+                .map(|name| format!("in {name}"))
+                .unwrap_or_default(),
             _ => joined(["/objectRef/namespace", "/objectRef/name"]),
         };
         let time = |pointer| OffsetDateTime::parse(text(entry, pointer), &Rfc3339).ok();
@@ -126,7 +130,8 @@ fn writer(entry: &Value) -> String {
     .to_owned();
     if let Some(manager) = parameter(entry, "fieldManager")
         && !manager.starts_with(program)
-        && !writer.ends_with(&manager)
+        // The name of a controller tells more.
+        && !writer.contains('/')
     {
         writer += &format!("[{manager}]");
     }

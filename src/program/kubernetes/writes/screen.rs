@@ -25,8 +25,8 @@ const FILE_VALUE_CHARS_MAX: usize = 4000;
 struct Shown<'a> {
     line: &'a Line,
     folded: usize,
-    /// Whether the same fields of its object were written again and again, as by controllers that undo each other's writes.
-    is_repeated: bool,
+    /// So many of these are for the same object, as when controllers undo each other's writes.
+    repeats: usize,
 }
 
 /// Each field has a line of its own.
@@ -47,22 +47,25 @@ pub(super) fn whole(lines: &[Line]) -> String {
 
 pub(super) fn screen(lines: &[Line]) -> String {
     let all = lines.iter().filter(|line| line.sort != Sort::Heartbeat);
-    let mut shown = Vec::from_iter(all.map(|line| Shown { line, folded: 0, is_repeated: false }));
+    let mut shown = Vec::from_iter(all.map(|line| Shown { line, folded: 0, repeats: 0 }));
     fold(&mut shown, |line| (similarity(line), &line.name, reason(line)));
-    shown.iter_mut().for_each(|one| one.is_repeated = one.folded > 0);
+    shown.iter_mut().for_each(|one| one.repeats = one.folded);
     if shown.len() > LINES_MAX {
         fold(&mut shown, similarity);
     }
     let (mut text, mut left_out) = (String::new(), 0);
-    for (Shown { line, folded, .. }, is_kept) in shown.iter().zip(choose(&shown)) {
+    for (Shown { line, folded, repeats }, is_kept) in shown.iter().zip(choose(&shown)) {
         if !is_kept {
             left_out += 1 + folded;
             continue;
         }
         text += format!("{} {}", head(line), short_details(line)).trim_end();
-        if *folded > 0 {
-            text += &format!(" (and {folded} more like it)");
-        }
+        text += &match (repeats, folded - repeats) {
+            (0, 0) => String::new(),
+            (0, others) => format!(" (and {others} more like it)"),
+            (_, 0) => format!(" (repeated {repeats} times)"),
+            (_, others) => format!(" (repeated {repeats} times, and {others} more like it)"),
+        };
         text.push('\n');
     }
     if left_out > 0 {
@@ -101,7 +104,7 @@ fn fold<'a, Key: Hash + Eq>(shown: &mut Vec<Shown<'a>>, key: impl Fn(&'a Line) -
 }
 
 /// Says for each line whether it is on the screen. Refusals explain most failures, but conflicts are usually retried.
-/// Kubernetes' own controllers write much, and get the room that is left.
+/// Events and the writes of Kubernetes' own controllers are many, and get the room that is left.
 fn choose(shown: &[Shown<'_>]) -> Vec<bool> {
     let positions = |is_wanted: fn(&Shown<'_>) -> bool| {
         shown.iter().enumerate().filter(move |(_, one)| is_wanted(one)).map(|(at, _)| at)
@@ -111,9 +114,9 @@ fn choose(shown: &[Shown<'_>]) -> Vec<bool> {
     let conflicts =
         positions(|one| one.line.sort == Sort::Refusal(CONFLICT) && !one.line.is_of_control_plane);
     let repeated = positions(|one| {
-        one.is_repeated && one.line.sort == Sort::Change && !one.line.is_of_control_plane
+        one.repeats > 0 && one.line.sort == Sort::Change && !one.line.is_of_control_plane
     });
-    let of_test = positions(|one| !one.line.is_of_control_plane);
+    let of_test = positions(|one| !one.line.is_of_control_plane && one.line.kind != "Event");
     let order = (refusals.take(REFUSALS_MAX))
         .chain(conflicts.take(CONFLICTS_MAX))
         .chain(repeated.take(REPEATED_MAX))

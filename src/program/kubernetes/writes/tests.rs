@@ -274,8 +274,8 @@ fn a_long_test_fits_a_screen_with_its_refusal_its_fight_and_its_end() {
     let text = screen.join("\n");
     for part in [
         "test patch Widget shop/w .spec.field0: 0 -> 1",
-        "one patch ConfigMap shop/a .data.size: 1 -> 2 (and 48 more like it)",
-        "other patch ConfigMap shop/a .data.size: 2 -> 1 (and 48 more like it)",
+        "one patch ConfigMap shop/a .data.size: 1 -> 2 (repeated 48 times)",
+        "other patch ConfigMap shop/a .data.size: 2 -> 1 (repeated 48 times)",
         "manager update configmaps shop/b is refused with 403: forbidden [2J",
         ".spec.field299: 0 -> 1\n(269 other lines are left out)",
     ] {
@@ -311,7 +311,13 @@ fn only_the_last_failures_are_kept_and_no_other_file_is_deleted() {
     for name in (0..13).flat_map(own).chain(others.map(str::to_owned)) {
         fs::write(directory.path().join(name), "").unwrap();
     }
-    failure::delete_oldest(directory.path()).unwrap();
+    failure::delete_oldest(directory.path(), at(0)).unwrap();
+    assert_eq!(
+        fs::read_dir(directory.path()).unwrap().count(),
+        2 * 13 + 3,
+        "all are of this suite"
+    );
+    failure::delete_oldest(directory.path(), at(1)).unwrap();
     let left = fs::read_dir(directory.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap());

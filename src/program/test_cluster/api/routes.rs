@@ -302,7 +302,8 @@ async fn attach(call: Call) -> Answer {
     let directory = call.parameter("directory").unwrap_or_default();
     let manifests = call.parameters().into_iter().filter(|(name, _)| name == "apply");
     let manifests = manifests.map(|(_, path)| path).collect();
-    ask_plane(call, PlaneOperation::Attach { directory, manifests }).await
+    let failures = call.parameter("failures").map(Into::into);
+    ask_plane(call, PlaneOperation::Attach { directory, manifests, failures }).await
 }
 
 async fn ask_plane(call: Call, operation: PlaneOperation) -> Answer {

@@ -1,6 +1,7 @@
 //! What the command of a run has told its cluster through the API, and the requests that wait for the run's answer.
 
 use std::collections::HashSet;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use kvorum_testing::trace::download::DownloadEvent;
@@ -44,6 +45,8 @@ pub(crate) enum PlaneOperation {
     Attach {
         directory: String,
         manifests: Vec<String>,
+        /// The directory for the files of its failures, if not the default one.
+        failures: Option<PathBuf>,
     },
 }
 

@@ -117,7 +117,7 @@ def main():
     assert [(file.suffix, file.stat().st_mode & 0o777) for file in files] == [(".db", 0o600), (".txt", 0o600)]
     whole = files[1].read_text()
     assert "hunter2" not in output + whole and "kubectl create secrets default/db" in whole
-    assert "kubectl as shop:manager create configmaps default is refused with 403" in output
+    assert "kubectl as shop:manager create configmaps in default is refused with 403" in output
     scaled = re.search(r"(\d+) +[\d.]+s kubectl patch Deployment default/web .spec.replicas: 1 -> 3\n", output)
     deleted = re.search(r"(\d+) +[\d.]+s kubectl delete CustomResourceDefinition lamps", whole)
     assert scaled and deleted
