@@ -130,7 +130,10 @@ pub(in super::super) async fn report(
 
     let mut text = format!("kvorum: the writes during {}, with their revisions:\n", test.name);
     if !history.is_complete {
-        text += "       (the earlier ones are compacted, or too many)\n";
+        text += &format!(
+            "       (the history before revision {} is not kept)\n",
+            history.revisions.oldest
+        );
     }
     text += &screen::screen(&lines);
     if !audit.is_enabled() {
