@@ -22,6 +22,7 @@ use super::connection::Connection;
 use super::keys::{Changes, Found, Pages, revision_of};
 use super::state::Secrets;
 use crate::program::kubernetes::admission::login::Login;
+use crate::program::kubernetes::writes::audit::Audit;
 use crate::program::kubernetes::writes::objects::Objects;
 use crate::program::kubernetes::writes::writers::{Write, Writers};
 use crate::program::stdout;
@@ -85,7 +86,7 @@ impl Printer<'_> {
         if std::mem::take(&mut self.is_empty)
             && let Some(login) = &self.login
         {
-            self.writers = Writers::read(&login.audit(), self.client).await.ok();
+            self.writers = Writers::read(&Audit::of(login.directory()), self.client).await.ok();
         }
         if let Some(objects) =
             self.objects.as_mut().filter(|_| previous.is_some() && current.is_some())

@@ -25,6 +25,7 @@ use super::client::{Client, decode};
 use super::connection::Connection;
 use crate::program::kubernetes::admission::login::Login;
 use crate::program::kubernetes::admission::{CRD_KEYS, Changes};
+use crate::program::kubernetes::writes::audit::Audit;
 use crate::program::kubernetes::writes::fields::with_each_new_value;
 use crate::program::kubernetes::writes::objects::Objects;
 
@@ -261,7 +262,9 @@ fn reset(call: &Call<'_>, allows_other_cluster: bool, time: Duration) -> Result<
     let reset = saved.reset_until_settled(&call.client, time);
     let login = Login::find();
     let reset = match &login {
-        Some(login) => call.client.block_on(login.audit().record_reset(&call.client, reset)),
+        Some(login) => {
+            call.client.block_on(Audit::of(login.directory()).record_reset(&call.client, reset))
+        }
         None => call.client.block_on(reset),
     };
     let reset = reset.map_err(Failure::new)?;

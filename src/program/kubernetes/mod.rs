@@ -16,7 +16,7 @@
 //! | `show`, `opened`, `snapshot` | `--open` |
 //! | `client`, `discovery`, `kubectl` | their requests |
 //! | `controller_manager` | the controllers for envtest |
-//! | `command`, `variables`, `in_cluster` | run the command, and what it gets |
+//! | `command`, `variables`, `test_variables`, `in_cluster` | run the command, and what it gets |
 
 mod access;
 pub(crate) mod admission;
@@ -45,6 +45,7 @@ mod reuse;
 mod set_up;
 mod show;
 mod snapshot;
+mod test_variables;
 mod user_flags;
 mod variables;
 mod warnings;

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use super::command::{self, wait_for_signal};
 use super::variables::{self, StoreAccess, ready_line};
 use super::writes::failure::chosen_directory;
-use super::{Kubernetes, Name, Route, WantedVersion, trouble, unwritable};
+use super::{Kubernetes, Name, Route, WantedVersion, test_variables, trouble, unwritable};
 use crate::program::failure::Failure;
 use crate::program::json::{field, items, text};
 use crate::program::terminal::command_line;
@@ -123,7 +123,7 @@ pub(super) fn attach(options: &Kubernetes, given: &Path) -> Result<(), Failure> 
     let of_plane = variables::of_plane(directory, &access);
     let of_plane =
         of_plane.map_err(|error| trouble(unwritable(directory, &io::Error::other(error))))?;
-    let variables = variables::of_command(of_plane, options, directory, &access);
+    let variables = test_variables::of_command(of_plane, options, directory, &access);
     block_on(LogLevel::Error, async |_| {
         let mut signals = command::signals()?;
         write_line(&ready_line(&variables, store));

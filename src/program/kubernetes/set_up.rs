@@ -10,7 +10,7 @@ use super::kubectl::Kubectl;
 use super::plane::Plane;
 use super::variables::{self, StoreAccess};
 use super::webhooks::Webhooks;
-use super::{Kubernetes, Name, in_cluster, manifests, unwritable};
+use super::{Kubernetes, Name, in_cluster, manifests, test_variables, unwritable};
 use crate::program::terminal::warn;
 use crate::program::test_cluster::process::Variables;
 use crate::program::test_cluster::store::{FOR_SCRIPTS, INSTANCE, Store, for_scripts_of};
@@ -34,7 +34,7 @@ pub(super) async fn set_up(
     {
         files.push(for_scripts_of(&instance));
     }
-    let script = variables::script(&variables::of_scripts(variables.clone(), options));
+    let script = variables::script(&test_variables::of_scripts(variables.clone(), options));
     for file in files {
         // It appears as a whole, because a script may read it at any time.
         let (temporary, path) = (directory.join(&file), store.directory.join(&file));
@@ -51,7 +51,7 @@ pub(super) async fn set_up(
         }
     }
     let mut variables =
-        variables::of_command(variables.clone(), options, directory, &StoreAccess::of(store));
+        test_variables::of_command(variables.clone(), options, directory, &StoreAccess::of(store));
     if options.is_in_cluster {
         in_cluster::add_variables(&mut variables, client);
     }

@@ -9,7 +9,7 @@ use super::kubectl::Kubectl;
 use super::plane::Plane;
 use super::programs::Programs;
 use super::variables::{self, READY, StoreAccess};
-use super::{Kubernetes, opened, protect, trouble};
+use super::{Kubernetes, opened, protect, test_variables, trouble};
 use crate::program::failure::Failure;
 use crate::program::terminal::say;
 use crate::program::test_cluster::store::Store;
@@ -49,7 +49,7 @@ pub(super) async fn show(
     };
     let Kubectl { directory, variables, .. } = &plane.kubectl;
     let variables =
-        variables::of_command(variables.clone(), options, directory, &StoreAccess::of(&store));
+        test_variables::of_command(variables.clone(), options, directory, &StoreAccess::of(&store));
     let plane = Mutex::new(plane);
     let work = async {
         tokio::select! {

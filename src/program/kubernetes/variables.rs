@@ -7,9 +7,6 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::credentials::OF_SERVICE_ACCOUNT;
-use super::reset::SETTLE;
-use super::{Kubernetes, webhooks};
 use crate::program::terminal::command_line;
 use crate::program::test_cluster::other_clusters::{self, PLANE_DIRECTORY, kubeconfig_variables};
 use crate::program::test_cluster::process::Variables;
@@ -85,40 +82,6 @@ pub(super) fn of_plane(
     }
     variables.extend(set.into_iter().map(|(name, value)| (name.to_owned(), Some(value))));
     Ok(variables)
-}
-
-/// Adds to [`of_plane`] what the scripts of `run` need too.
-pub(super) fn of_scripts(mut variables: Variables, options: &Kubernetes) -> Variables {
-    if options.has_controllers {
-        variables.push(set("KVORUM_STATE_SETTLE", format!("{SETTLE:?}")));
-    }
-    variables
-}
-
-/// Adds to [`of_plane`] all that the command or a test needs.
-pub(super) fn of_command(
-    variables: Variables,
-    options: &Kubernetes,
-    directory: &Path,
-    store: &StoreAccess,
-) -> Variables {
-    let mut variables = of_scripts(variables, options);
-    variables.push(set("ETCDCTL_ENDPOINTS", store.endpoints.join(",")));
-    if !options.webhooks.is_empty() {
-        variables.push(set("KVORUM_WEBHOOK_CERT_DIR", webhooks::directory_in(directory)));
-    }
-    if options.service_account.is_some() {
-        for name in kubeconfig_variables() {
-            variables.retain(|(other, _)| other != name);
-            variables.push(set(name, directory.join(OF_SERVICE_ACCOUNT)));
-        }
-        variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join(OF_ADMINISTRATOR)));
-    }
-    variables
-}
-
-fn set(name: &str, value: impl Into<OsString>) -> (String, Option<OsString>) {
-    (name.to_owned(), Some(value.into()))
 }
 
 /// Many clients send requests for 127.0.0.1 to a proxy too. Each reads only one of these two variables.

@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use super::super::access::Access;
 use super::super::client::Client;
 use super::super::variables::KUBECTL_CACHE;
-use super::super::writes::audit::Audit;
 use super::{Changes, wait_until_enforced};
 use crate::program::json::{field, items, text};
 use crate::program::test_cluster::other_clusters::PLANE_DIRECTORY;
@@ -52,12 +51,8 @@ impl Login {
         Login { directory: directory.to_owned() }
     }
 
-    pub(in super::super) fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.directory
-    }
-
-    pub(crate) fn audit(&self) -> Audit {
-        Audit::of(&self.directory)
     }
 
     pub(crate) fn client(&self) -> Result<Client, String> {

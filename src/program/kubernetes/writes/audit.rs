@@ -54,7 +54,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<String, Failure> {
 }
 
 impl Audit {
-    pub(in super::super) fn of(plane_directory: &Path) -> Audit {
+    pub(crate) fn of(plane_directory: &Path) -> Audit {
         Audit { directory: plane_directory.join("audit") }
     }
 

@@ -18,6 +18,7 @@ use super::super::admission::login::Login;
 use super::super::opened;
 use super::super::programs::cache_root;
 use super::super::snapshot::{Record, Revisions, Snapshot};
+use super::audit::Audit;
 use super::list::{self, Line, Period, Sort, UNKNOWN};
 use super::objects::Objects;
 use super::writers::{Write, Writers};
@@ -100,7 +101,7 @@ pub(in super::super) async fn report(
     login: &Login,
     store: &kvorum::Client,
 ) -> Result<Option<String>, String> {
-    let audit = login.audit();
+    let audit = Audit::of(login.directory());
     let resets = audit.resets(store).await;
     let reset = resets.iter().rfind(|reset| reset.ended <= test.began).or(resets.first());
     let reset = reset.ok_or("no test has begun; reset the control plane first")?;
