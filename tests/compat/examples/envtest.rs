@@ -59,7 +59,7 @@ fn envtest_runs_on_kvorum_with_resets_and_faults() {
     let (passed, output) = test(&["-members"]);
     assert!(passed && !output.contains("--- SKIP"), "{output}");
     let (_, output) = test(&["-test.run=StaleCache", "-test.count=3", "-trusts-cache"]);
-    for line in ["--- FAIL", "s controller.test create Widget default/lamp ", ".db --at "] {
+    for line in ["--- FAIL", "s controller.test[test] create Widget default/lamp ", ".db --at "] {
         assert_eq!(output.matches(line).count(), 3, "{line}: {output}");
     }
     assert!(

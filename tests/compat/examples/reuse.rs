@@ -2,9 +2,11 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 use super::envtest::{assets, run_in};
 use super::run;
@@ -127,6 +129,7 @@ fn each_package_reuses_a_running_control_plane_and_shows_the_writes_of_a_failed_
     let (passed, output) = go(&[]);
     assert!(!passed && output.contains("another suite uses the control plane"), "{output}");
     drop((first, plane));
+    until_blocking("the directory is removed", || (!Path::new(reused).exists()).then_some(()));
     let (passed, output) = run(directory, |_| attach("--members=1"));
     assert!(!passed && output.contains("not the directory of a running control plane"), "{output}");
 }

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 KVORUM = os.environ["KVORUM"]
@@ -32,7 +33,9 @@ def create_crd(kind, versions, **more):
     names = {"plural": f"{kind.lower()}s", "kind": kind}
     spec = {"group": "shop.example", "scope": "Cluster", "names": names, "versions": versions, **more}
     create("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"{kind.lower()}s.shop.example", spec=spec)
-    kubectl(f"wait --for=condition=Established crd/{kind.lower()}s.shop.example")
+    deadline = time.monotonic() + 120
+    while "No resources found" not in (output := kubectl(f"get {kind}")):
+        assert time.monotonic() < deadline, output
 
 
 def fail(port):
