@@ -88,9 +88,8 @@ impl Printer<'_> {
         {
             self.writers = Writers::read(&Audit::of(login.directory()), self.client).await.ok();
         }
-        if let Some(objects) =
-            self.objects.as_mut().filter(|_| previous.is_some() && current.is_some())
-        {
+        let is_update = previous.is_some() && current.is_some();
+        if is_update && let Some(objects) = &mut self.objects {
             objects.convert([(&mut previous, revision - 1), (&mut current, revision)]).await;
         }
         let write =

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::client::{Client, Error};
-use super::discovery::CRDS;
+use super::discovery::{BUILT_IN_API_SERVICES, CRDS};
 use super::kubectl::START_MAX;
 use super::manifests::crds;
 use crate::program::json::{items, text};
@@ -18,8 +18,6 @@ use crate::program::json::{items, text};
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1";
-/// Selects the API services that the API server provides itself.
-const BUILT_IN: &str = "labelSelector=kube-aggregator.kubernetes.io/automanaged%3Donstart";
 
 /// The paths that list the resources of a control plane.
 pub(super) struct Caches {
@@ -29,8 +27,7 @@ pub(super) struct Caches {
 
 impl Caches {
     pub(super) async fn find(client: &Client) -> Result<Caches, Error> {
-        let services =
-            client.get(&format!("{API_SERVICES}/apiservices?resourceVersion=0&{BUILT_IN}")).await?;
+        let services = client.get(&format!("{BUILT_IN_API_SERVICES}&resourceVersion=0")).await?;
         let groups = items(&services, "/items").map(path_of_group).chain([API_SERVICES.to_owned()]);
         let built_in = try_join_all(groups.map(|group| resources_of(group, client))).await?;
         let definitions = client.cached(CRDS).await?;

@@ -37,6 +37,9 @@ pub(super) async fn resources(client: &Client) -> Result<BTreeSet<String>, Error
     Ok(names)
 }
 
+/// The list of the APIServices that the API server provides itself.
+pub(super) const BUILT_IN_API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices?labelSelector=kube-aggregator.kubernetes.io/automanaged%3Donstart";
+
 /// Where the objects of one kind are created.
 pub(super) struct Collection {
     /// The path of its group and version.

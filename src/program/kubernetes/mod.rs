@@ -122,7 +122,9 @@ pub(crate) struct Name {
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
     // A download can take minutes, and must not outlive the test that has started it.
     parent::exit_with(parent::find()).map_err(no_thread)?;
-    if let Some(directory) = reuse::wanted().filter(|_| options.is_json) {
+    if options.is_json
+        && let Some(directory) = reuse::wanted()
+    {
         return reuse::attach(options, &directory);
     }
     if env::var_os("ETCD_INITIAL_SNAPSHOT").is_some_and(|file| !file.is_empty())

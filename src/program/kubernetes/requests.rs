@@ -68,16 +68,14 @@ impl Requests<'_> {
                     Ok(json!({ "text": text.unwrap_or_else(|| failure::nothing_written(&test)) }))
                 }
                 (PlaneOperation::Attach { directory, manifests, failures: of_suite }, saved) => {
-                    match at_start
-                        .as_mut()
-                        .filter(|_| Path::new(&directory) == self.resets.directory)
-                    {
-                        Some(at_start) => {
+                    match &mut at_start {
+                        // The port of a control plane that was killed can belong to this one now.
+                        Some(at_start) if Path::new(&directory) == self.resets.directory => {
                             *saved = None;
                             failures = of_suite;
                             self.attach(at_start, &manifests).await
                         }
-                        None => Err("it has stopped; start it again".to_owned()),
+                        _ => Err("it has stopped; start it again".to_owned()),
                     }
                 }
             };

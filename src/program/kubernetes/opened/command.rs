@@ -40,16 +40,11 @@ pub(in super::super) async fn line(
     words.extend(["--open".into(), snapshot.into(), "--at".into(), revision.to_string().into()]);
     let is_found = cache_root().is_ok_and(|cache| api_server.starts_with(cache))
         || is_in_path("kube-apiserver", &api_server);
-    match api_server.parent().filter(|_| !is_found) {
-        Some(assets) => {
-            format!(
-                "KUBEBUILDER_ASSETS={} {}",
-                command_line(&[assets.into()]),
-                command_line(&words)
-            )
-        }
-        None => command_line(&words),
+    let line = command_line(&words);
+    if !is_found && let Some(assets) = api_server.parent() {
+        return format!("KUBEBUILDER_ASSETS={} {line}", command_line(&[assets.into()]));
     }
+    line
 }
 
 pub(in super::super) async fn minor_version(client: &Client) -> Option<u32> {

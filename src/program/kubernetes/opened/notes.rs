@@ -17,7 +17,7 @@ use crate::program::terminal::warn;
 const DISCOVERY_MAX: Duration = Duration::from_secs(30);
 const OWN_PODS: &str =
     "/api/v1/namespaces/kube-system/pods?labelSelector=component%3Dkube-apiserver";
-/// So many nodes are asked for their version.
+/// The first page of nodes suffices to find their version.
 const NODES: &str = "/api/v1/nodes?limit=100";
 
 /// Call it before the start, which fails if the API server needs one of these objects.
@@ -85,9 +85,7 @@ async fn other_apis(inventory: &Inventory, client: &Client) -> Option<String> {
             return Some(format!("the cluster had the API {api}, which this API server lacks"));
         }
     }
-    let selector = "labelSelector=kube-aggregator.kubernetes.io/automanaged%3Donstart";
-    let services =
-        client.get(&format!("{}?{selector}", super::super::webhooks::API_SERVICES)).await.ok()?;
+    let services = client.get(discovery::BUILT_IN_API_SERVICES).await.ok()?;
     let own: BTreeSet<String> = items(&services, "/items")
         .filter(|one| !text(one, "/spec/group").is_empty())
         .map(|one| format!("{}/{}", text(one, "/spec/group"), text(one, "/spec/version")))

@@ -32,14 +32,15 @@ pub(crate) const WORDS: [&str; 2] = ["test-cluster", "failure"];
 
 /// The variable with the directory for the files.
 const DIRECTORY: &str = "KVORUM_FAILURES";
-/// The files of so many failures are kept, and of more if they are from the running suite, which has printed their paths.
+/// The number of failures whose files are kept.
 const FAILURES_MAX: usize = 10;
+/// The limit for the failures of the running suite, which has printed their paths.
 const FAILURES_OF_SUITE_MAX: usize = 50;
-/// The name of a file has this, the time in so many digits, and at most so much of the test's name.
+/// A file is named `kvorum-MICROSECONDS-TEST`. The time has a fixed width, so that the names sort by age.
 const FILE_PREFIX: &str = "kvorum-";
 const TIME_DIGITS: usize = 16;
 const NAME_CHARS_MAX: usize = 60;
-/// Only the last so many writes are listed.
+/// The limit of the listed writes. The oldest ones are left out.
 const WRITES_MAX: usize = 20_000;
 /// After this time, the remaining built-in objects are compared only by their metadata.
 const CONVERSION_MAX: Duration = Duration::from_secs(15);
@@ -163,7 +164,8 @@ pub(in super::super) async fn report(
 /// Reads the changes after a revision.
 fn read_history(path: &Path, after: i64) -> Result<History, String> {
     let snapshot = Snapshot::open(path)?;
-    let (mut keys, mut stored) = (HashMap::<Bytes, KeyValue>::new(), VecDeque::new());
+    let mut keys: HashMap<Bytes, KeyValue> = HashMap::new();
+    let mut stored = VecDeque::new();
     let mut oldest = after;
     let revisions = snapshot.read(|Record { revision, is_delete, kv }| {
         let previous =

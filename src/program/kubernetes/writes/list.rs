@@ -130,10 +130,12 @@ fn of_write(
         Some(object) => (object.kind.clone(), format!("{}/{}", object.namespace, object.name)),
         None => cause.map(|request| (request.resource.clone(), request.name.clone()))?,
     };
-    let is_shown = |field: &&Field| change.object.is_some() && !BOOKKEEPING.contains(&&*field.path);
-    let mut fields = Vec::from_iter(change.fields.iter().filter(is_shown));
+    // An encrypted value has no fields, only bytes that differ.
+    let mut fields =
+        if change.object.is_some() { Vec::from_iter(&change.fields) } else { Vec::new() };
+    fields.retain(|field| !BOOKKEEPING.contains(&field.path.as_str()));
     fields.sort_by_key(|field| rank(field, change.kind));
-    // The API server's own keys for its address have no request, and are renewed with the same value.
+    // Neither a request nor a field would explain this line.
     if cause.is_none() && change.kind == ChangeKind::Changed && fields.is_empty() {
         return None;
     }

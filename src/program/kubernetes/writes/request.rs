@@ -160,7 +160,8 @@ fn effect(entry: &Value) -> Option<Outcome> {
     }
     let revision = text(response, "/metadata/resourceVersion");
     let is_terminating = !text(response, "/metadata/deletionTimestamp").is_empty();
-    if (is_terminating && !delays_deletion(response)) || (verb == "delete" && !is_terminating) {
+    let is_gone = if is_terminating { !delays_deletion(response) } else { verb == "delete" };
+    if is_gone {
         return Some(Outcome::Deleted(uid_of(response)));
     }
     let stored = Outcome::Stored { uid: uid_of(response), revision: revision.parse().ok()? };

@@ -7,7 +7,7 @@ use super::list::{Detail, Line, Sort};
 
 /// The most lines on the screen.
 pub(super) const LINES_MAX: usize = 36;
-/// If there are more, so many of each of these are chosen first: see [`choose`].
+/// The limits of the kinds of lines that [`choose`] prefers.
 const REFUSALS_MAX: usize = 10;
 const CONFLICTS_MAX: usize = 3;
 const REPEATED_MAX: usize = 6;
@@ -25,7 +25,7 @@ const FILE_VALUE_CHARS_MAX: usize = 4000;
 struct Shown<'a> {
     line: &'a Line,
     folded: usize,
-    /// So many of these are for the same object, as when controllers undo each other's writes.
+    /// The number of these that are for the same object, as when controllers undo each other's writes.
     repeats: usize,
 }
 
@@ -125,7 +125,12 @@ fn choose(shown: &[Shown<'_>]) -> Vec<bool> {
         .chain(positions(|one| one.line.sort == Sort::Change).rev());
     let (mut kept, mut room) = (vec![false; shown.len()], LINES_MAX);
     for at in order.chain(0..shown.len()) {
-        if let Some(is_kept @ false) = kept.get_mut(at).filter(|_| room > 0) {
+        if room == 0 {
+            break;
+        }
+        if let Some(is_kept) = kept.get_mut(at)
+            && !*is_kept
+        {
             *is_kept = true;
             room -= 1;
         }
