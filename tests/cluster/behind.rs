@@ -275,9 +275,11 @@ async fn a_member_with_a_damaged_log_comes_back_as_a_new_one() {
 async fn a_member_of_another_cluster_is_refused() {
     let mut cluster = Cluster::new(&server::kvorum(), 3, &[], false);
     cluster[2].flags.push("--initial-cluster-token=another".to_owned());
-    for member in &mut cluster.members {
-        member.spawn();
-    }
+    // If the others had already elected a leader, it would refuse to start, and never contact them as a member.
+    cluster[2].spawn();
+    cluster[2].wait_for_log("serving peer traffic");
+    cluster[0].spawn();
+    cluster[1].spawn();
     cluster[0].wait_until_healthy();
     cluster[1].wait_until_healthy();
     cluster[0].put("k", "v").await.unwrap();
