@@ -76,13 +76,11 @@ def toolchain(target):
     """Returns what the compiler adds to the binary: (name, version, licence, text of the licence)."""
     release = subprocess.run(["rustc", "--version"], check=True, stdout=subprocess.PIPE, text=True).stdout.split()[1]
     yield "rust-std", release, "MIT OR Apache-2.0", f"Copyright (c) The Rust Project Contributors\n\n{MIT}"
-    if target.endswith("musl"):
-        yield "musl", "", "MIT", f"Copyright © 2005-2020 Rich Felker, et al.\n\n{MIT}"
     if target.endswith("gnu"):
         lgpl = next((path for path in map(Path, LGPL_FILES) if path.exists()), None)
         if not lgpl:
             sys.exit(f"materials.py: the licence of glibc is in none of {', '.join(LGPL_FILES)}: "
-                     "add its path to LGPL_FILES in packaging/materials.py, or build with musl")
+                     "add its path to LGPL_FILES in packaging/materials.py")
         notice = ("Copyright (C) Free Software Foundation, Inc.\nSource: https://sourceware.org/glibc/\n"
                   "To link kvorum with another glibc, run packaging/release.sh in kvorum's source.")
         release = os.confstr("CS_GNU_LIBC_VERSION").split()[1]
@@ -115,8 +113,8 @@ def bill(target, version, crates, described):
     own = ("kvorum", version)
     components = [component(crate) for crate in sorted(crates) if crate != own]
     for name, release, licence, _ in toolchain(target):
-        components.append({"type": "library", "bom-ref": name, "name": name, "licenses": [{"expression": licence}]}
-                          | ({"version": release} if release else {}))
+        components.append({"type": "library", "bom-ref": name, "name": name, "licenses": [{"expression": licence}],
+                           "version": release})
     created = datetime.datetime.fromtimestamp(epoch(), datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
     return {
         "bomFormat": "CycloneDX",
@@ -153,7 +151,7 @@ def licences(target, version, crates, described):
         for text in texts:
             users.setdefault(text, []).append(f"{crate[0]} {crate[1]} ({expression(package)})")
     for name, release, licence, text in toolchain(target):
-        users.setdefault(text, []).append(" ".join(filter(None, [name, release, f"({licence})"])))
+        users.setdefault(text, []).append(f"{name} {release} ({licence})")
     sections = ("\n".join(names) + "\n\n" + text for text, names in users.items())
     return "kvorum contains the following software.\n\n" + ("\n\n" + "=" * 80 + "\n\n").join(sections) + "\n"
 

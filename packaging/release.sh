@@ -10,12 +10,11 @@
 # The script needs Rust, a C compiler and Python 3.9. On Linux it also needs Go 1.25 for nfpm, which
 # writes the packages.
 #
-# A binary for a release contains musl, which needs Rust's target for it and its C compiler (Debian:
-# musl-tools). Without them, the binary contains the glibc of this machine.
+# A binary for Linux contains glibc, and is built on Linux with glibc's static library (Debian: libc6-dev).
 #
-# Another processor or system needs Rust's target, and zig as its C compiler and linker:
-# `pip install cargo-zigbuild ziglang`. A kvorum for this machine then writes the man page and the completions.
-# It is built too, unless $HOST_KVORUM names one.
+# Another processor or system needs Rust's target and a C compiler for it: for Linux, GCC (Debian:
+# crossbuild-essential-arm64 or -amd64), and for macOS, zig (`pip install cargo-zigbuild ziglang`). A kvorum for
+# this machine then writes the man page and the completions. It is built too, unless $HOST_KVORUM names one.
 #
 # Two runs on one commit with the same tools write the same bytes, in any directory.
 set -euo pipefail
@@ -29,35 +28,37 @@ fail() {
 }
 
 case ${1:-} in
--*) fail "unknown flag $1: the only argument is a Rust target such as x86_64-unknown-linux-musl" ;;
+-*) fail "unknown flag $1: the only argument is a Rust target such as aarch64-unknown-linux-gnu" ;;
 esac
 [ $# -le 1 ] || fail "expected at most one target, got $#"
 command -v cargo >/dev/null || fail "there is no cargo: install a Rust toolchain"
 command -v python3 >/dev/null || fail "there is no python3: install it"
 
 host=$(rustc -vV | sed -n 's/^host: //p')
-has_target() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }
 target=${1:-$host}
-if [ $# = 0 ] && [[ $host = *-linux-gnu ]] && has_target "${host%gnu}musl" && command -v musl-gcc >/dev/null; then
-    target=${host%gnu}musl
-fi
 case $target in
 x86_64-*) arch=amd64 ;;
 aarch64-*) arch=arm64 ;;
 *) fail "there are no releases for $target: choose a target for x86_64 or aarch64" ;;
 esac
 case $target in
-*-linux-musl | *-linux-gnu) system=linux ;;
+*-unknown-linux-gnu) system=linux ;;
 *-apple-darwin) system=darwin ;;
-*) fail "there are no releases for $target: choose a target that ends with linux-musl, linux-gnu or apple-darwin" ;;
+*) fail "there are no releases for $target: choose a target that ends with unknown-linux-gnu or apple-darwin." \
+    "The binary for Linux is static, so it also runs on systems with musl" ;;
 esac
-build=build is_native=yes
-[[ $host = "${target%%-*}"-*"$system"* ]] || build=zigbuild is_native=no
-[[ $target != *-musl ]] || command -v musl-gcc >/dev/null || build=zigbuild
-[ $build = build ] || command -v cargo-zigbuild >/dev/null ||
-    fail "there is no C compiler for $target: run pip install cargo-zigbuild ziglang"
-[[ $build$target != zigbuild*-gnu ]] || fail "zig cannot link glibc statically: choose ${target%gnu}musl"
-has_target "$target" || fail "Rust's standard library for $target is missing: run rustup target add $target"
+[[ $system = darwin || $host = *-linux-gnu ]] || fail "a release for Linux needs a Linux with glibc: build it there"
+build=build
+if [[ $target != "$host" && $system = linux ]]; then
+    compiler=${target%%-*}-linux-gnu-gcc
+    command -v "$compiler" >/dev/null || fail "there is no $compiler: install it (Debian: crossbuild-essential-$arch)"
+    export "CARGO_TARGET_$(tr a-z- A-Z_ <<<"$target")_LINKER=$compiler"
+elif [ "$target" != "$host" ]; then
+    build=zigbuild
+    command -v cargo-zigbuild >/dev/null || fail "there is no C compiler for $target: run pip install cargo-zigbuild ziglang"
+fi
+[ -d "$(rustc --print target-libdir --target "$target")" ] ||
+    fail "Rust's standard library for $target is missing: run rustup target add $target"
 
 version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 commit=$(git rev-parse HEAD) || fail "the release contains the ID of its commit: run this in a git clone"
@@ -79,12 +80,12 @@ mkdir -p "$artifacts" "$staging"
 
 binary=$target_dir/$target/dist/kvorum
 runnable=$binary
-if [ $is_native = no ]; then
+if [ "$target" != "$host" ]; then
     runnable=${HOST_KVORUM:-$target_dir/debug/kvorum}
     [ -n "${HOST_KVORUM:-}" ] || cargo build --locked --bin kvorum
 fi
 
-# Replace the directories of this machine in the binary. aws-lc and mimalloc are written in C.
+# Replace the directories of this machine in the binary. aws-lc is written in C.
 cargo_home=$(cd "${CARGO_HOME:-$HOME/.cargo}" && pwd)
 mappings=("$cargo_home=/cargo" "$PWD=/kvorum" "$target_dir=/target")
 export RUSTFLAGS="${mappings[*]/#/--remap-path-prefix=}"
@@ -94,8 +95,6 @@ case $target in
 # the version of this machine.
 *-darwin) export MACOSX_DEPLOYMENT_TARGET=11.0 ;;
 *-gnu)
-    echo "release.sh: note: the binary contains glibc, whose licence is the LGPL. For musl, install" \
-        "musl-tools and run rustup target add ${target%gnu}musl" >&2
     # The getrandom crate would look for its function in a shared library, and then use /dev/urandom.
     RUSTFLAGS+=' -C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"'
     ;;
@@ -115,7 +114,7 @@ if [ $system = linux ]; then
     command -v go >/dev/null || fail "there is no go, which builds nfpm for the packages: install Go 1.25 or newer"
 fi
 
-# aws-lc and mimalloc are built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
+# aws-lc is built again when SOURCE_DATE_EPOCH changes, so do not use the date of the commit.
 SOURCE_DATE_EPOCH=0 KVORUM_GIT_SHA=${commit:0:9} \
     cargo $build --locked --profile dist --package kvorum --bin kvorum --target "$target"
 

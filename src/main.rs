@@ -28,11 +28,6 @@ use crate::program::{
     commands, logging, open_files, parent, signals, socket_activation, stdout, systemd,
 };
 
-/// The static binary does not use musl's allocator, which has one lock for all threads.
-#[cfg(target_env = "musl")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Limits the speed of sending a snapshot to a member that fell behind. etcd has no flag for this.
 const SNAPSHOT_LIMIT: &str = "KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC";
 

@@ -19,8 +19,8 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-musl }
-          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl }
+          - { runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu }
+          - { runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu }
           - { runner: macos-26-intel, target: x86_64-apple-darwin }
           - { runner: macos-26, target: aarch64-apple-darwin }
     env:
@@ -42,7 +42,7 @@ jobs:
         if: runner.os == 'Linux'
         run: |
           sudo apt-get update
-          sudo apt-get install --yes musl-tools debootstrap debian-archive-keyring rpm
+          sudo apt-get install --yes debootstrap debian-archive-keyring rpm
       - run: packaging/release.sh "$TARGET"
       - name: Test
         if: runner.os == 'Linux'
@@ -62,18 +62,18 @@ jobs:
           ulimit -Sn 10240
           cargo test --locked --workspace --lib --bins
       - name: Test the installation with cargo, and a project that embeds the crate
-        if: matrix.target == 'x86_64-unknown-linux-musl'
+        if: matrix.target == 'x86_64-unknown-linux-gnu'
         run: |
           cargo test --locked --test project package -- --ignored
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" tests/readme.sh
           sudo chown -R "$USER" target "$HOME/.cargo"
       # The crate lacks the patch of protobuf-build, so on Apple silicon it would need protoc.
       - name: Test the crate
-        if: matrix.target == 'x86_64-unknown-linux-musl'
+        if: matrix.target == 'x86_64-unknown-linux-gnu'
         run: cargo publish --dry-run --locked --workspace
       # The artifacts are merged, and each runner's zlib can compress the same files to other bytes.
       - name: Keep the files for any platform from one target only
-        if: matrix.target != 'x86_64-unknown-linux-musl'
+        if: matrix.target != 'x86_64-unknown-linux-gnu'
         working-directory: target/release-artifacts
         run: rm kvorum-*-any-* SHA256SUMS-any
       - uses: actions/upload-artifact@v7

@@ -1,4 +1,4 @@
-//! Lets a static binary with glibc look up names only in `/etc/hosts` and DNS, as one with musl does.
+//! Lets a static binary with glibc look up names only in `/etc/hosts` and DNS.
 //!
 //! For the other sources in `/etc/nsswitch.conf`, glibc would load libraries of the machine. They can
 //! belong to another version of glibc, and then crash the process.
