@@ -30,6 +30,7 @@ const IMPURE: &[(&str, &str)] = &[
     ("File", "files are of `log` and `storage`"),
     ("read_all", READS),
     ("read_all_with", READS),
+    ("read_end_to_end", READS),
     ("read_into", READS),
     ("into_bytes", READS),
     (".read", READS),
@@ -49,7 +50,7 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "src/member/state/allowance.rs",
-        &["Reservation", "read_all_with", "read_into"],
+        &["Reservation", "read_all_with", "read_end_to_end", "read_into"],
         "a response, after the lock",
     ),
     ("src/member/state/answer.rs", &[".read", "into_bytes"], "a response, after the lock"),

@@ -11,7 +11,9 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 use crate::error::Error;
 use crate::invariant::Must as _;
 use crate::os::memory::{LARGE_BYTES, Reservation, SpareBuffers, TooLarge};
-use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
+use crate::values::{
+    Kv, ReadCache, ReadError, read_all_with, read_end_to_end, read_into, slices_of,
+};
 
 /// Memory overhead of each record of a response: its entries in the lists that refer to it.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 48;
@@ -136,20 +138,10 @@ impl Allowance {
             return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);
         };
         // A large response reads all records from disk into one reserved buffer, and returns slices of it.
-        let mut parts = Vec::new();
-        let mut len = 0;
-        for kv in kvs.iter().filter(|kv| kv.in_memory().is_none()) {
-            parts.push((len, kv));
-            len += kv.len();
-        }
+        let len = kvs.iter().filter(|kv| kv.in_memory().is_none()).map(Kv::len).sum();
         let mut buffer = reservation.into_buffer(len, self.spares());
-        read_into(&mut buffer.bytes, parts, self.cache.as_deref())?;
-        let mut rest = buffer.freeze();
-        let records = kvs.into_iter().map(|kv| match kv {
-            Kv::Memory(kv) => kv,
-            Kv::Disk(_) => rest.split_to(kv.len()),
-        });
-        Ok(records.collect())
+        read_end_to_end(&mut buffer.bytes, &kvs, self.cache.as_deref())?;
+        Ok(slices_of(buffer.freeze(), kvs))
     }
 }
 

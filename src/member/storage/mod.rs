@@ -205,6 +205,18 @@ pub enum Order {
     Run,
 }
 
+/// How much an append may delay the raft log, whose syncs wait for those of other files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Pace {
+    /// It syncs very small parts, and so takes longer.
+    Gentle,
+    /// It syncs small parts.
+    #[default]
+    Usual,
+    /// It runs as fast as it can, and needs a few more MiB of memory. For times in which no client writes.
+    Full,
+}
+
 /// Stores records. See the module documentation.
 ///
 /// After a failed write or sync, the state of the written data is unknown and every further call
@@ -260,9 +272,8 @@ pub trait Storage: Send {
         Ok(false)
     }
 
-    /// Whether appends after the first sync smaller parts from now on. They take longer then, and
-    /// each sync delays the raft log less.
-    fn sync_often(&mut self, _is_on: bool) {}
+    /// Sets the pace of the following appends.
+    fn set_pace(&mut self, _pace: Pace) {}
 
     /// Visits all records of [`Table::Mvcc`] in key order.
     ///

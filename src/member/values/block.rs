@@ -16,9 +16,9 @@ use bytes::{BufMut as _, Bytes};
 use super::DataFile;
 use crate::invariant::Must as _;
 
-/// The usual size of the content, in bytes. Larger blocks compress better, and make reading one value
-/// slower.
-pub(crate) const CONTENT_BYTES: usize = 32 << 10;
+/// Maximum size of the content of a new block with several values. Larger blocks compress better, and make reading
+/// one value slower: this much takes about as long to decompress as to read from the page cache.
+pub(crate) const CONTENT_BYTES: usize = 4 << 10;
 /// Size of the header.
 pub(crate) const HEADER_BYTES: usize = 8;
 const COMPRESSED: u32 = 1 << 31;
@@ -64,13 +64,10 @@ impl Encoder {
         let len = u32::try_from(content.len()).ok()?;
         let start = HEADER_BYTES + size_of_val(&len);
         let end_max = start + lz4_flex::block::get_maximum_output_size(content.len());
-        if self.compressed.len() < end_max {
-            // Unlike `resize`, this touches no memory that the compressed data will not need.
-            self.compressed = vec![0; end_max];
-        }
-        let mut payload = self.compressed.get_mut(HEADER_BYTES..).must(HAS_ROOM);
+        let block = with_len(&mut self.compressed, end_max);
+        let mut payload = block.get_mut(HEADER_BYTES..).must(HAS_ROOM);
         payload.put_u32_le(len);
-        let end = start + lz4_flex::compress_into(content, payload).ok().must(HAS_ROOM);
+        let end = start + lz4_flex::block::compress_into(content, payload).ok().must(HAS_ROOM);
         let payload_bytes_max = content.len() - content.len() / SAVED_PART_MIN;
         if end - HEADER_BYTES > payload_bytes_max {
             return None;
@@ -172,16 +169,36 @@ pub(crate) fn payload(offset: u64, block: &[u8]) -> Option<&[u8]> {
 
 /// The content of the block that was read at `offset`; `None` if it is damaged.
 pub(crate) fn decode(offset: u64, block: &Bytes) -> Option<Bytes> {
-    let payload = payload(offset, block)?;
     if !is_compressed(block) {
-        return Some(block.slice(HEADER_BYTES..));
+        return payload(offset, block).map(|content| block.slice_ref(content));
     }
+    let mut content = Vec::new();
+    decompress(offset, block, &mut content)?;
+    Some(content.into())
+}
+
+/// Like [`decode`], for a compressed block. The content is the beginning of `buffer`, which grows if it is too short.
+pub(crate) fn decompress<'a>(
+    offset: u64,
+    block: &[u8],
+    buffer: &'a mut Vec<u8>,
+) -> Option<&'a [u8]> {
+    let payload = payload(offset, block).filter(|_| is_compressed(block))?;
     let (len, compressed) = lz4_flex::block::uncompressed_size(payload).ok()?;
     if len / RATIO_MAX > compressed.len() {
         return None;
     }
-    let content = lz4_flex::decompress(compressed, len).ok()?;
-    (content.len() == len).then(|| content.into())
+    let content = with_len(buffer, len);
+    (lz4_flex::block::decompress_into(compressed, content).ok()? == len).then_some(content)
+}
+
+/// The first `len` bytes of a buffer that is reused. Their values are arbitrary.
+pub(super) fn with_len(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
+    if buffer.len() < len {
+        // Unlike `resize`, this touches no memory that will not be needed.
+        *buffer = vec![0; len];
+    }
+    buffer.get_mut(..len).must("the buffer has grown")
 }
 
 fn checksum(offset: u64, payload: &[u8], is_compressed: bool) -> u32 {

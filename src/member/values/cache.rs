@@ -6,8 +6,8 @@
 //! what is read most often.
 //!
 //! Lists whose keys were not written together need few versions of each compressed block, and different
-//! lists need the same blocks. So a block that two reads need for different versions stays until the period
-//! ends.
+//! lists need the same blocks. So a block of many versions that two reads need for different ones stays until the
+//! period ends.
 //!
 //! A large version that is not compressed never enters. A read from the page cache of the operating system takes little
 //! longer than a copy, so it would gain little, and replace many others.
@@ -24,7 +24,6 @@ use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
 
 use super::Kv;
-use super::block::CONTENT_BYTES;
 use super::file::{KvFile, ReadError};
 use super::place::{self, Found, Location, Place, Wanted};
 use crate::invariant::Must as _;
@@ -45,6 +44,9 @@ const WORDS_MAX: usize = 1 << 20;
 /// Nobody may want most of their versions.
 const BLOCKS_PART_MAX: u64 = 4;
 const BLOCKS_BYTES_MAX: u64 = 64 << 20;
+/// The cache is used for a block only if a read wants at most this fraction (a quarter) of it. For more, keeping the
+/// block costs more than it saves.
+const WANTED_PART_MAX: usize = 4;
 
 /// See the module documentation.
 pub struct ReadCache {
@@ -123,7 +125,7 @@ impl ReadCache {
                 continue;
             };
             for (number, place) in wanted {
-                found(*number, place.cut(&content)?, true);
+                found(*number, place.cut(&content)?);
             }
         }
         Ok(others)
@@ -132,11 +134,14 @@ impl ReadCache {
     /// The content of the block of these places, if the cache has it or takes it now.
     fn block(&self, wanted: &[Wanted]) -> Result<Option<Bytes>, ReadError> {
         let first = place::first_of(wanted);
+        let wanted_bytes: usize = wanted.iter().map(|(_, place)| place.len()).sum();
+        if wanted_bytes > first.read_bytes() / WANTED_PART_MAX {
+            return Ok(None);
+        }
         let Some(block) = first.block() else { return Ok(None) };
         let cached = self.get(&block);
         // A list that is repeated needs only its versions, which `offer` keeps.
         let is_taken = cached.is_none()
-            && place::is_sparse(wanted, CONTENT_BYTES)
             && self.blocks_bytes.load(Ordering::Relaxed) < self.blocks_bytes_max
             && !self.was_read(first.location)
             && self.note_read(block.location);

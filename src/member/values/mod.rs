@@ -26,7 +26,7 @@ mod tests;
 
 use bytes::Bytes;
 
-use crate::invariant::Must as _;
+use self::place::{GroupReader, Wanted};
 
 pub use self::cache::ReadCache;
 pub(crate) use self::data_file::DataFile;
@@ -73,8 +73,8 @@ impl Kv {
     /// About how many bytes reading it alone processes: a compressed version needs its whole block.
     pub(crate) fn read_bytes(&self) -> usize {
         match self {
-            Kv::Disk(place) if place.is_compressed() => place.len().max(block::CONTENT_BYTES),
-            _ => self.len(),
+            Kv::Memory(kv) => kv.len(),
+            Kv::Disk(place) => place.read_bytes(),
         }
     }
 
@@ -124,8 +124,8 @@ impl Kv {
     }
 }
 
-/// Returns the bytes of all versions, in the same order. Blocks if some are on disk. Reads neighbours in a
-/// file at once, so the results may be slices of a larger buffer: do not keep them.
+/// Returns the bytes of all versions, in the same order. Blocks if some are on disk. Those share one buffer, so do not
+/// keep only a few of them.
 ///
 /// # Errors
 /// A file cannot be read, or is damaged.
@@ -139,28 +139,69 @@ pub(crate) fn read_all_with(
     cache: Option<&ReadCache>,
     between: &mut dyn FnMut(),
 ) -> Result<Vec<Bytes>, ReadError> {
-    if kvs.iter().all(|kv| kv.in_memory().is_some()) {
-        return kvs.into_iter().map(Kv::into_bytes).collect();
+    let (places, len) = end_to_end(&kvs);
+    let mut buffer = vec![0; len];
+    read_places_into(&mut buffer, places, cache, between)?;
+    Ok(slices_of(buffer.into(), kvs))
+}
+
+/// The places of the versions on disk with their offsets in a buffer that has only them, and the length of that buffer.
+fn end_to_end(kvs: &[Kv]) -> (Vec<Wanted<'_>>, usize) {
+    let mut places = Vec::new();
+    let mut len = 0;
+    for kv in kvs {
+        if let Kv::Disk(place) = kv {
+            places.push((len, place));
+            len += place.len();
+        }
     }
-    let mut found = vec![Bytes::new(); kvs.len()];
-    let keep = &mut |position: usize, kv: Bytes, is_sparse: bool| {
-        let found = found.get_mut(position).must("only wanted versions are read");
-        *found = if is_sparse { Bytes::copy_from_slice(&kv) } else { kv };
+    (places, len)
+}
+
+/// Copies the versions on disk to `buffer`, one after the other. It must have exactly their length. Blocks.
+///
+/// # Errors
+/// A file cannot be read, or is damaged.
+pub(crate) fn read_end_to_end(
+    buffer: &mut [u8],
+    kvs: &[Kv],
+    cache: Option<&ReadCache>,
+) -> Result<(), ReadError> {
+    read_places_into(buffer, end_to_end(kvs).0, cache, &mut || {})
+}
+
+/// The bytes of all versions, after [`read_end_to_end`] has filled `buffer`.
+pub(crate) fn slices_of(mut buffer: Bytes, kvs: Vec<Kv>) -> Vec<Bytes> {
+    let bytes_of = |kv| match kv {
+        Kv::Memory(kv) => kv,
+        Kv::Disk(place) => buffer.split_to(place.len()),
     };
-    let places = to_read(kvs.iter().enumerate(), cache, keep)?;
-    place::in_groups(&places, |group| place::read_neighbours(group, keep).map(|()| between()))?;
-    Ok(found)
+    kvs.into_iter().map(bytes_of).collect()
 }
 
 /// Passes each version with its position to `visit`, in the order of the files. So each block is read once, however
-/// the versions are spread, and with little memory. Blocks if some are on disk. Do not keep the bytes of those.
+/// the versions are spread, and with little memory. Blocks if some are on disk.
 ///
 /// # Errors
 /// A file cannot be read, or is damaged.
 pub(crate) fn read_each(kvs: &[Kv], visit: &mut dyn FnMut(usize, Bytes)) -> Result<(), ReadError> {
-    let found = &mut |position, kv, _| visit(position, kv);
-    let places = to_read(kvs.iter().enumerate(), None, found)?;
-    place::in_groups(&places, |group| place::read_neighbours(group, found))
+    let mut places = Vec::new();
+    for (position, kv) in kvs.iter().enumerate() {
+        match kv {
+            Kv::Memory(kv) => visit(position, kv.clone()),
+            Kv::Disk(place) => places.push((position, place)),
+        }
+    }
+    place::sort(&mut places);
+    let mut reader = GroupReader::default();
+    for group in place::groups(&places) {
+        match group {
+            [(position, place)] => visit(*position, place.read()?),
+            _ => reader
+                .read(group, &mut |position, kv| visit(position, Bytes::copy_from_slice(kv)))?,
+        }
+    }
+    Ok(())
 }
 
 /// Copies each version to its offset in `buffer`, with little memory beside it. Blocks if some are on disk.
@@ -172,30 +213,33 @@ pub(crate) fn read_into(
     parts: Vec<(usize, &Kv)>,
     cache: Option<&ReadCache>,
 ) -> Result<(), ReadError> {
-    let copy = &mut |offset, kv: Bytes, _| place::copy_into(buffer, offset, &kv);
-    let places = to_read(parts.into_iter(), cache, copy)?;
-    place::in_groups(&places, |group| place::read_neighbours_into(group, buffer))
-}
-
-/// Passes the versions that are in memory or in a block of `cache` to `found`. Returns the sorted places of
-/// the others. Each keeps its number.
-fn to_read<'a>(
-    kvs: impl Iterator<Item = (usize, &'a Kv)>,
-    cache: Option<&ReadCache>,
-    found: &mut place::Found,
-) -> Result<Vec<place::Wanted<'a>>, ReadError> {
-    let mut places = Vec::new();
-    for (number, kv) in kvs {
+    let mut places = Vec::with_capacity(parts.len());
+    for (offset, kv) in parts {
         match kv {
-            Kv::Memory(kv) => found(number, kv.clone(), false),
-            Kv::Disk(place) => places.push((number, place)),
+            Kv::Memory(kv) => place::copy_into(buffer, offset, kv),
+            Kv::Disk(place) => places.push((offset, place)),
         }
     }
+    read_places_into(buffer, places, cache, &mut || {})
+}
+
+fn read_places_into(
+    buffer: &mut [u8],
+    mut places: Vec<Wanted>,
+    cache: Option<&ReadCache>,
+    between: &mut dyn FnMut(),
+) -> Result<(), ReadError> {
     place::sort(&mut places);
-    match cache {
-        Some(cache) => cache.take_from_blocks(&places, found),
-        None => Ok(places),
+    if let Some(cache) = cache {
+        let copy = &mut |offset, kv: &[u8]| place::copy_into(buffer, offset, kv);
+        places = cache.take_from_blocks(&places, copy)?;
     }
+    let mut reader = GroupReader::default();
+    for group in place::groups(&places) {
+        reader.read_into(group, buffer)?;
+        between();
+    }
+    Ok(())
 }
 
 /// Reads versions into the page cache. Blocks. The read that needs a version reports its error.

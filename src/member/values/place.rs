@@ -16,6 +16,8 @@ use crate::invariant::Must as _;
 const GAP_BYTES_MAX: u64 = 4096;
 /// Maximum size of such a read, in bytes.
 const READ_BYTES_MAX: u64 = 256 << 10;
+/// A version of this size that is not compressed is read alone. Its copy would cost more than a system call.
+const ALONE_BYTES_MIN: usize = 16 << 10;
 /// No version begins at this offset in the content of a block, so it stands for the whole block.
 const WHOLE_BLOCK: u16 = 1;
 
@@ -93,24 +95,25 @@ impl Location {
         crc32c::crc32c(kv) == self.check
     }
 
-    /// Checks and decompresses the bytes that were read.
-    fn unpack(self, stored: Bytes) -> Option<Bytes> {
+    /// Checks the bytes that were read, and decompresses them into `buffer` if they are a block.
+    fn unpack<'a>(self, stored: &'a [u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         match self.within() {
-            Some(_) => block::decode(self.offset(), &stored),
-            None => self.is_intact(&stored).then_some(stored),
+            Some(_) => block::decompress(self.offset(), stored, buffer),
+            None => self.is_intact(stored).then_some(stored),
         }
     }
 
     /// Takes the version from the result of [`Location::unpack`].
-    fn cut(self, unpacked: &Bytes) -> Option<Bytes> {
-        let Some(within) = self.within() else { return Some(unpacked.clone()) };
-        Some(unpacked.slice_ref(unpacked.get(within..)?.get(..self.len as usize)?))
+    fn cut(self, unpacked: &[u8]) -> Option<&[u8]> {
+        unpacked.get(self.within().unwrap_or(0)..)?.get(..self.len())
     }
 
     /// The version in the bytes that were read. It does not keep a whole block in memory.
     fn decode_alone(self, stored: Bytes) -> Option<Bytes> {
-        let kv = self.cut(&self.unpack(stored)?)?;
-        Some(if self.within().is_some() { Bytes::copy_from_slice(&kv) } else { kv })
+        if self.within().is_none() {
+            return self.is_intact(&stored).then_some(stored);
+        }
+        self.cut(self.unpack(&stored, &mut Vec::new())?).map(Bytes::copy_from_slice)
     }
 }
 
@@ -160,6 +163,14 @@ impl Place {
         self.location.within().is_some()
     }
 
+    /// About how many bytes a read of it alone processes. The size of a block's content is only stored in the block.
+    pub(super) fn read_bytes(&self) -> usize {
+        if !self.is_compressed() {
+            return self.len();
+        }
+        self.len().max(block::CONTENT_BYTES).max(2 * self.location.stored_len())
+    }
+
     /// The place of its whole block, if that is compressed. [`Place::read_block`] reads it.
     pub(super) fn block(&self) -> Option<Place> {
         let at = self.location;
@@ -170,11 +181,12 @@ impl Place {
     /// Reads the content of its compressed block. Blocks.
     pub(super) fn read_block(&self) -> Result<Bytes, ReadError> {
         let at = self.location;
-        at.unpack(self.file.read(at.offset(), at.stored_len())?).ok_or_else(|| self.damaged())
+        let stored = self.file.read(at.offset(), at.stored_len())?;
+        block::decode(at.offset(), &stored).ok_or_else(|| self.damaged())
     }
 
     /// Takes the version from the content of its block.
-    pub(super) fn cut(&self, content: &Bytes) -> Result<Bytes, ReadError> {
+    pub(super) fn cut<'a>(&self, content: &'a [u8]) -> Result<&'a [u8], ReadError> {
         self.location.cut(content).ok_or_else(|| self.damaged())
     }
 
@@ -211,9 +223,8 @@ impl Eq for Place {}
 /// A number that the caller chooses, and a place.
 pub(super) type Wanted<'a> = (usize, &'a Place);
 
-/// Gets the number of a place and its version. The version is a slice of a buffer, and keeps it in memory.
-/// The last argument says whether most of that buffer is not wanted.
-pub(super) type Found<'a> = dyn FnMut(usize, Bytes, bool) + 'a;
+/// Gets the number of a place and its version.
+pub(super) type Found<'a> = dyn FnMut(usize, &[u8]) + 'a;
 
 /// Puts the places in the order of their files.
 pub(super) fn sort(places: &mut [Wanted]) {
@@ -230,43 +241,68 @@ pub(super) fn first_of<'p>(places: &[Wanted<'p>]) -> &'p Place {
     places.first().must("a group has a place").1
 }
 
-/// Whether the versions are less than half of so many bytes.
-pub(super) fn is_sparse(places: &[Wanted], bytes: usize) -> bool {
-    places.iter().map(|(_, place)| place.len()).sum::<usize>() < bytes / 2
-}
-
-/// Passes sorted places to `read`, in groups for [`read_neighbours`].
-pub(super) fn in_groups(
-    places: &[Wanted],
-    mut read: impl FnMut(&[Wanted]) -> Result<(), ReadError>,
-) -> Result<(), ReadError> {
-    let is_neighbour = |(_, place): &Wanted, (_, next): &Wanted| {
+/// Divides sorted places into groups, each of which is read with one system call.
+pub(super) fn groups<'a, 'p>(places: &'a [Wanted<'p>]) -> impl Iterator<Item = &'a [Wanted<'p>]> {
+    let is_alone = |place: &Place| !place.is_compressed() && place.len() >= ALONE_BYTES_MIN;
+    let is_neighbour = move |(_, place): &Wanted, (_, next): &Wanted| {
         Arc::ptr_eq(&place.file, &next.file)
             && next.location.offset() <= place.location.end() + GAP_BYTES_MAX
+            && !is_alone(place)
+            && !is_alone(next)
     };
-    for mut run in places.chunk_by(is_neighbour) {
-        while let Some((_, first)) = run.first() {
-            let end_max = first.location.offset() + READ_BYTES_MAX;
-            let fitting = run.partition_point(|(_, place)| place.location.end() <= end_max);
-            let (together, rest) = run.split_at(fitting.max(1));
-            read(together)?;
-            run = rest;
-        }
-    }
-    Ok(())
+    places.chunk_by(is_neighbour).flat_map(|mut rest| {
+        std::iter::from_fn(move || {
+            let end_max = rest.first()?.1.location.offset() + READ_BYTES_MAX;
+            let fitting = rest.partition_point(|(_, place)| place.location.end() <= end_max);
+            rest.split_off(..fitting.max(1))
+        })
+    })
 }
 
-/// Like [`read_neighbours`]. The number of a place is the offset in `buffer` for its version. One that is
-/// alone and not compressed is read straight there.
-pub(super) fn read_neighbours_into(places: &[Wanted], buffer: &mut [u8]) -> Result<(), ReadError> {
-    if let [(offset, place @ Place { file, location })] = places
-        && location.within().is_none()
-    {
-        let target = target(buffer, *offset, location.len());
-        file.read_into(target, location.offset())?;
-        return if location.is_intact(target) { Ok(()) } else { Err(place.damaged()) };
+/// Reads [`groups`] of places, and keeps its buffers from one to the next.
+#[derive(Default)]
+pub(super) struct GroupReader {
+    stored: Vec<u8>,
+    content: Vec<u8>,
+}
+
+impl GroupReader {
+    /// Reads a group with one system call, and decompresses each block once. Blocks.
+    pub(super) fn read(&mut self, group: &[Wanted], found: &mut Found) -> Result<(), ReadError> {
+        let first = first_of(group);
+        let start = first.location.offset();
+        let end = group.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
+        let buffer = block::with_len(&mut self.stored, (end - start) as usize);
+        first.file.read_into(buffer, start)?;
+        for block in by_block(group) {
+            let first = first_of(block);
+            let at = first.location;
+            let stored = buffer.get((at.offset() - start) as usize..(at.end() - start) as usize);
+            let stored = stored.must("the read covers each place of its group");
+            let unpacked = at.unpack(stored, &mut self.content).ok_or_else(|| first.damaged())?;
+            for (number, place) in block {
+                found(*number, place.cut(unpacked)?);
+            }
+        }
+        Ok(())
     }
-    read_neighbours(places, &mut |offset, kv, _| copy_into(buffer, offset, &kv))
+
+    /// Like [`GroupReader::read`]. The number of a place is the offset in `buffer` for its version. One that is
+    /// alone and not compressed is read straight there.
+    pub(super) fn read_into(
+        &mut self,
+        group: &[Wanted],
+        buffer: &mut [u8],
+    ) -> Result<(), ReadError> {
+        if let [(offset, place @ Place { file, location })] = group
+            && !place.is_compressed()
+        {
+            let target = target(buffer, *offset, location.len());
+            file.read_into(target, location.offset())?;
+            return if location.is_intact(target) { Ok(()) } else { Err(place.damaged()) };
+        }
+        self.read(group, &mut |offset, kv| copy_into(buffer, offset, kv))
+    }
 }
 
 pub(super) fn copy_into(buffer: &mut [u8], offset: usize, kv: &[u8]) {
@@ -275,24 +311,4 @@ pub(super) fn copy_into(buffer: &mut [u8], offset: usize, kv: &[u8]) {
 
 fn target(buffer: &mut [u8], offset: usize, len: usize) -> &mut [u8] {
     buffer.get_mut(offset..offset + len).must("a version fits into the buffer of its response")
-}
-
-/// Reads places that follow each other in a file with one system call, and decompresses each block once.
-pub(super) fn read_neighbours(places: &[Wanted], found: &mut Found) -> Result<(), ReadError> {
-    let first = first_of(places);
-    let start = first.location.offset();
-    let end = places.iter().map(|(_, place)| place.location.end()).fold(start, u64::max);
-    let buffer = first.file.read(start, (end - start) as usize)?;
-    let is_buffer_sparse = is_sparse(places, buffer.len());
-    for block in by_block(places) {
-        let first = first_of(block);
-        let at = first.location;
-        let stored = buffer.slice((at.offset() - start) as usize..(at.end() - start) as usize);
-        let unpacked = at.unpack(stored).ok_or_else(|| first.damaged())?;
-        let is_sparse = at.within().map_or(is_buffer_sparse, |_| is_sparse(block, unpacked.len()));
-        for (number, place) in block {
-            found(*number, place.cut(&unpacked)?, is_sparse);
-        }
-    }
-    Ok(())
 }

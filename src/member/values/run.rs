@@ -12,7 +12,7 @@
 //! order, and read a run at once. If the whole file were in key order, they would read a block for each
 //! version. Watchers read older versions than the compact revision only for `prev_kv`.
 
-use super::{Kv, block};
+use super::Kv;
 
 /// Maximum sum of [`bytes_in_run`] of a run with more than one version. Readers need so much memory, and
 /// a rewrite three times as much. This limit and that function are part of the disk format.
@@ -20,7 +20,7 @@ pub(crate) const RUN_BYTES: usize = 4 << 20;
 /// A [`Portion`] outside of runs ends with the version that reaches this size, in bytes.
 const PORTION_BYTES: usize = 256 << 10;
 /// A version that ends so many bytes after all others of a portion may still belong to their run.
-const NEAR_BYTES: u64 = 2 * block::CONTENT_BYTES as u64;
+const NEAR_BYTES: u64 = 64 << 10;
 
 /// What a `KeyValue` of this length counts in a run: about its size in memory.
 pub(crate) fn bytes_in_run(kv_len: usize) -> usize {

@@ -5,7 +5,8 @@
 //! steps. Between them, deltas go to the old checkpoint as usual, and the new one catches up at the end.
 //!
 //! In the version file, versions below the compact revision are sorted by key, in runs of [`RUN_BYTES`]. A rewrite
-//! yields the processor often and pauses ([`Throttle`]), to keep the latency of requests low.
+//! yields the processor often and pauses ([`Throttle`]), to keep the latency of requests low. A defragmentation pauses
+//! only once a client has written.
 //!
 //! A *record* is one stored version of a key, and `kept_bytes` is the size of the records that compaction keeps. The
 //! *callers* of a rewrite are the clients that wait for it as a defragmentation. `generations` manages the
@@ -23,7 +24,7 @@ use crate::mvcc::record_bytes;
 use crate::runtime::space;
 use crate::snapshot::records::{self, Records};
 use crate::state::Delta;
-use crate::storage::{Storage, StorageError};
+use crate::storage::{Pace, Storage, StorageError};
 use crate::values::RUN_BYTES;
 
 /// Limits the scan that measures the live data for each delta, to a million compacted changes or about 100 ms. If
@@ -63,6 +64,8 @@ pub struct Rewrite {
     pub(super) duty_cycle: DutyCycle,
     callers: Vec<Caller>,
     began: Instant,
+    /// The commit index when it began.
+    committed: u64,
 }
 
 impl CheckpointThread {
@@ -197,6 +200,7 @@ impl CheckpointThread {
             duty_cycle: DutyCycle::Half,
             callers: Vec::new(),
             began,
+            committed: self.shared.published.committed(),
         });
         Ok(Ok(()))
     }
@@ -324,7 +328,9 @@ impl CheckpointThread {
     /// Copies one step's share of the records to the new checkpoint. Returns whether all records are copied.
     fn copy_records(&self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
         let duty_cycle = rewrite.duty_cycle;
-        let Rewrite { next, records, metadata, written_bytes, grown_bytes, callers, .. } = rewrite;
+        let pace = self.pace_of(rewrite);
+        let committed = rewrite.committed;
+        let Rewrite { next, records, metadata, written_bytes, grown_bytes, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
             && !self.has_free_space(space::log_spare_bytes(self.reserve_bytes()) + 2 * *grown_bytes)
@@ -341,13 +347,13 @@ impl CheckpointThread {
         let step_bytes =
             space::rewrite_floor_bytes(None) / STEP_DIVISOR + 2 * std::mem::take(grown_bytes);
         let end_bytes = *written_bytes + step_bytes;
-        // While few changes wait and the disks have space, the rewrite slows down to delay requests less: it yields
-        // the processor, and syncs in small parts unless a client waits for it.
-        let has_time = self.shared.shortage.has_time_to_spare();
-        records.yields = has_time;
-        next.sync_often(has_time && callers.is_empty());
+        // While few changes wait and the disks have space, the rewrite yields the processor to delay requests less.
+        records.yields = self.shared.shortage.has_time_to_spare();
+        next.set_pace(pace);
         let mut throttle = Throttle::begin(duty_cycle, records.yielded());
-        let skips_pause = || self.has_waiting_work();
+        // A write can arrive during the step.
+        let is_alone = || pace == Pace::Full && self.shared.published.committed() == committed;
+        let skips_pause = || is_alone() || self.has_waiting_work();
 
         // Phase 1 copies the versions below the compact revision, in runs that are sorted by key. A step writes as many
         // whole runs as fit into its budget, and at least one. Without `sorts_by_key`, phase 2 copies these too.
@@ -389,12 +395,25 @@ impl CheckpointThread {
             None
         });
         records::append(next.as_mut(), &mut step)?;
-        next.sync_often(false);
+        next.set_pace(Pace::Usual);
         // The iterator cannot return a read error, so it stores the error instead.
         if let Some(error) = records.error.take() {
             return Err(error.into());
         }
         Ok(is_complete)
+    }
+
+    /// The pace of the next step. Pauses and small syncs protect writes, so a defragmentation needs neither until a
+    /// client writes.
+    pub(super) fn pace_of(&self, rewrite: &Rewrite) -> Pace {
+        let is_awaited = !rewrite.callers.is_empty();
+        if is_awaited && self.shared.published.committed() == rewrite.committed {
+            Pace::Full
+        } else if !is_awaited && self.shared.shortage.has_time_to_spare() {
+            Pace::Gentle
+        } else {
+            Pace::Usual
+        }
     }
 
     /// Whether a delta is late or the member stops. The thread then makes no pauses.

@@ -504,3 +504,19 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
     let [restored, state] = hashes(&mut bench);
     assert_eq!(restored, state);
 }
+
+#[test]
+fn only_a_defragmentation_without_writes_runs_at_full_pace() {
+    use crate::storage::Pace;
+    space::FLOOR_BYTES.set(1 << 10);
+    let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
+    (1..=200).for_each(|index| bench.apply(index, put("k", 0)));
+    let pace = |bench: &Bench| bench.thread.pace_of(bench.thread.rewrite.as_ref().expect("begun"));
+    bench.thread.begin_rewrite().expect("a store").expect("space");
+    assert_eq!(pace(&bench), Pace::Gentle);
+    let (done, _answer) = oneshot::channel();
+    bench.thread.defragment(vec![done]).expect("a store");
+    assert_eq!(pace(&bench), Pace::Full);
+    bench.thread.shared.published.set_committed(201);
+    assert_eq!(pace(&bench), Pace::Usual);
+}

@@ -35,7 +35,8 @@ use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored};
 use crate::storage::{
-    Batch, Order, SledStorage, Storage, StorageError, Table, Tables, VersionValue, counted_bytes,
+    Batch, Order, Pace, SledStorage, Storage, StorageError, Table, Tables, VersionValue,
+    counted_bytes,
 };
 use crate::values::{Kv, Place, RUN_BYTES, ReadError, block, bytes_in_run};
 
@@ -308,8 +309,10 @@ pub(crate) fn fill_sorted(
 ) -> Result<(), StorageError> {
     let (mut rest, mut records) = snapshot(state, &Arc::default());
     rest.head.installed = installed;
+    storage.set_pace(Pace::Full);
     while records.append_run(storage, RUN_BYTES, &mut |_, _| {})? {}
     append(storage, &mut records)?;
+    storage.set_pace(Pace::Usual);
     records.error.take().map_or(Ok(()), Err)?;
     fill(storage, &rest)
 }

@@ -329,8 +329,8 @@ fn after_a_rewrite_neighbours_share_blocks_and_a_walk_reads_each_block_once() {
     let listed =
         (0..12_000).step_by(50).map(|at| store.get(name(at).as_bytes(), revision).unwrap());
     let listed: Vec<_> = listed.map(|found| found.kv.clone()).collect();
-    // 240 versions fill 8 blocks. They are in four runs.
-    assert!(blocks(listed.iter()) <= 8 + 2 * 4, "{} blocks", blocks(listed.iter()));
+    // 240 versions fill 80 blocks. They are in four runs.
+    assert!(blocks(listed.iter()) <= 80 + 2 * 4, "{} blocks", blocks(listed.iter()));
     let (mut walk, mut all, mut read) = (store.walk(), Vec::new(), 0);
     while !walk.is_done() {
         walk.step(&store, usize::MAX, STEP_BYTES);

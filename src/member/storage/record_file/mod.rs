@@ -37,8 +37,17 @@ const FORMAT_COMPRESSED: u32 = 2;
 /// The offset of the first block.
 pub(super) const FILE_HEADER_BYTES: u64 = 16;
 const RECORD_HEADER_BYTES: usize = 6;
-/// Maximum size of the content of a block with more than one record, in bytes.
-const BLOCK_BYTES: usize = block::CONTENT_BYTES;
+/// Blocks are written together up to this size, because a system call takes longer than the compression of a block.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// What distinguishes the record files of a checkpoint.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Kind {
+    /// The name in the checkpoint's directory.
+    pub(super) name: &'static str,
+    /// Maximum size of the content of a new block with more than one record.
+    pub(super) block_bytes: usize,
+}
 
 /// Where record files are: on disk, or on the simulated disk of a test.
 pub(super) trait Directory {
@@ -69,7 +78,8 @@ impl Directory for Path {
 #[derive(Debug)]
 pub(super) struct RecordFile {
     pub(super) file: Arc<dyn DataFile>,
-    name: &'static str,
+    kind: Kind,
+    /// With the blocks that wait in `buffers`.
     pub(super) len: u64,
     synced: u64,
     /// The bytes that were written since [`RecordFile::begin_append`].
@@ -90,6 +100,8 @@ struct Buffers {
     /// The last two blocks, the older one first. The caller may still read the newer one when the next block begins.
     written: [Bytes; 2],
     encoder: block::Encoder,
+    /// The last encoded blocks, which the file does not have yet.
+    unwritten: Vec<u8>,
 }
 
 impl Buffers {
@@ -101,8 +113,8 @@ impl Buffers {
         self.pending.put_bytes(0, block::HEADER_BYTES);
     }
 
-    /// Keeps the buffer of a block that was written, and returns its content.
-    fn end_block(&mut self, plain: BytesMut) -> Bytes {
+    /// Keeps the buffer of a block that has ended, and returns its content.
+    fn keep(&mut self, plain: BytesMut) -> Bytes {
         let plain = plain.freeze();
         let content = plain.slice(block::HEADER_BYTES..);
         let [_, newer] = std::mem::take(&mut self.written);
@@ -148,34 +160,37 @@ impl RecordFile {
     /// Creates the file without records. The directory entry is not durable yet.
     pub(super) fn create(
         dir: &(impl Directory + ?Sized),
-        name: &'static str,
+        kind: Kind,
         compresses: bool,
     ) -> io::Result<RecordFile> {
-        let file = dir.create(name)?;
+        let file = dir.create(kind.name)?;
         let format = if compresses { FORMAT_COMPRESSED } else { FORMAT_PLAIN };
         file.write_all_at(&[&MAGIC[..], &format.to_le_bytes()].concat(), 0)?;
-        let len = FILE_HEADER_BYTES;
-        let steps = ShortSteps::default();
-        Ok(RecordFile {
+        Ok(RecordFile::of(file, kind, FILE_HEADER_BYTES, compresses))
+    }
+
+    fn of(file: Arc<dyn DataFile>, kind: Kind, len: u64, compresses: bool) -> RecordFile {
+        RecordFile {
             file,
-            name,
+            kind,
             len,
             synced: 0,
             appended: 0,
-            steps,
+            steps: ShortSteps::default(),
             syncs_in_background: false,
             syncing: Syncing(None),
             compresses,
             buffers: Buffers::default(),
-        })
+        }
     }
 
     /// Opens a file of which `len` bytes count. Reads only its header.
     pub(super) fn open(
         dir: &(impl Directory + ?Sized),
-        name: &'static str,
+        kind: Kind,
         len: u64,
     ) -> io::Result<RecordFile> {
+        let name = kind.name;
         let opened = dir.open(name);
         let file = files::if_there(opened)?.ok_or_else(|| damaged(name, "the file is missing"))?;
         let found = file.size_bytes()?;
@@ -190,73 +205,77 @@ impl RecordFile {
             Some(FORMAT_COMPRESSED) => true,
             _ => return Err(damaged(name, "wrong file header")),
         };
-        let steps = ShortSteps::default();
-        Ok(RecordFile {
-            file,
-            name,
-            len,
-            synced: len,
-            appended: 0,
-            steps,
-            syncs_in_background: false,
-            syncing: Syncing(None),
-            compresses,
-            buffers: Buffers::default(),
-        })
+        Ok(RecordFile { synced: len, ..RecordFile::of(file, kind, len, compresses) })
     }
 
     /// Begins to add records. Removes what a failed attempt has left beyond the length.
     pub(super) fn begin_append(&mut self) -> io::Result<()> {
         self.appended = 0;
-        self.file.set_len(self.len)
+        self.file.set_len(self.len - self.buffers.unwritten.len() as u64)
     }
 
-    /// Adds a record whose value has these parts. If it does not fit into the current block, writes
-    /// that block first and returns it.
+    /// Adds a record whose value has these parts. If it does not fit into the current block, ends
+    /// that block first and returns it. The file has a block only after [`RecordFile::flush`].
     pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<Option<Block>> {
         let value_len: usize = value.iter().map(|part| part.len()).sum();
         let record_len = RECORD_HEADER_BYTES + key.len() + value_len;
         let too_long = |_| io::Error::other(block::TOO_LONG);
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         let value_len = u32::try_from(value_len).map_err(too_long)?;
-        let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + BLOCK_BYTES;
-        let written = if is_full { self.write_pending()? } else { None };
+        let block_bytes = self.kind.block_bytes;
+        let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + block_bytes;
+        let ended = if is_full { self.end_block()? } else { None };
         if self.buffers.pending.is_empty() {
-            self.buffers.begin_block(record_len.max(BLOCK_BYTES));
+            self.buffers.begin_block(record_len.max(block_bytes));
         }
         let pending = &mut self.buffers.pending;
         pending.put_u16_le(key_len);
         pending.put_u32_le(value_len);
         pending.extend_from_slice(key);
         value.iter().for_each(|part| pending.extend_from_slice(part));
-        Ok(written)
+        Ok(ended)
     }
 
-    /// Writes the current block and returns it, unless it is empty. Frees the buffers, which can be large.
+    /// Ends the current block and returns it, unless it is empty. Writes all blocks, and frees the buffers, which can
+    /// be large.
     pub(super) fn flush(&mut self) -> io::Result<Option<Block>> {
-        let written = self.write_pending();
-        self.buffers = Buffers::default();
-        written
+        let ended = self.end_block();
+        let unwritten = std::mem::take(&mut self.buffers).unwritten;
+        let ended = ended?;
+        write_before(&*self.file, &unwritten, self.len)?;
+        Ok(ended)
     }
 
-    /// After an error, the records of the block are gone.
-    fn write_pending(&mut self) -> io::Result<Option<Block>> {
+    /// After an error, records are lost, so the file must be opened again.
+    fn end_block(&mut self) -> io::Result<Option<Block>> {
         if self.buffers.pending.is_empty() {
             return Ok(None);
         }
         let offset = self.len;
-        let mut plain = std::mem::take(&mut self.buffers.pending);
-        let stored = self.buffers.encoder.encode(offset, &mut plain, self.compresses)?;
-        failpoint::reach(Operation::Write)?;
-        self.file.write_all_at(stored, offset)?;
+        let Buffers { pending, encoder, unwritten, .. } = &mut self.buffers;
+        let mut plain = std::mem::take(pending);
+        let stored = encoder.encode(offset, &mut plain, self.compresses)?;
         let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
         let is_compressed = block::is_compressed(stored);
         self.len += u64::from(stored_bytes);
         self.appended += u64::from(stored_bytes);
-        if self.len - self.synced >= self.steps.write_bytes(self.appended) {
+        let ends_step = self.len - self.synced >= self.steps.write_bytes(self.appended);
+        if stored.len() >= WRITE_BYTES / 2 {
+            // A copy would take longer than the second system call.
+            write_before(&*self.file, unwritten, offset)?;
+            unwritten.clear();
+            write_before(&*self.file, stored, self.len)?;
+        } else {
+            unwritten.extend_from_slice(stored);
+        }
+        if ends_step || unwritten.len() >= WRITE_BYTES {
+            write_before(&*self.file, unwritten, self.len)?;
+            unwritten.clear();
+        }
+        if ends_step {
             self.end_step()?;
         }
-        let content = self.buffers.end_block(plain);
+        let content = self.buffers.keep(plain);
         Ok(Some(Block { offset, stored_bytes, is_compressed, content }))
     }
 
@@ -304,7 +323,7 @@ impl RecordFile {
     }
 
     fn invalid_block(&self, offset: u64) -> io::Error {
-        damaged(self.name, format_args!("invalid block at byte {offset}"))
+        damaged(self.kind.name, format_args!("invalid block at byte {offset}"))
     }
 
     /// Visits all records in the order of the file. There must be `count`.
@@ -325,7 +344,7 @@ impl RecordFile {
             }
             if end != block.content.len() {
                 return Err(damaged(
-                    self.name,
+                    self.kind.name,
                     format_args!("invalid record in block at byte {at}"),
                 ));
             }
@@ -333,12 +352,21 @@ impl RecordFile {
         }
         if seen != count {
             return Err(damaged(
-                self.name,
+                self.kind.name,
                 format_args!("found {seen} records instead of {count}"),
             ));
         }
         Ok(ControlFlow::Continue(()))
     }
+}
+
+/// Writes blocks that end at the offset `end`, if there are any.
+fn write_before(file: &dyn DataFile, blocks: &[u8], end: u64) -> io::Result<()> {
+    if blocks.is_empty() {
+        return Ok(());
+    }
+    failpoint::reach(Operation::Write)?;
+    file.write_all_at(blocks, end - blocks.len() as u64)
 }
 
 impl Block {
@@ -382,7 +410,9 @@ mod tests {
     #[test]
     fn an_append_reuses_the_memory_of_its_blocks_and_then_frees_it() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = RecordFile::create(directory.path(), "file", true).unwrap();
+        let mut file =
+            RecordFile::create(directory.path(), Kind { name: "file", block_bytes: 4096 }, true)
+                .unwrap();
         let large = vec![7; 1 << 20];
         file.push(b"a", &[&large]).unwrap();
         let first = file.push(b"b", &[&large]).unwrap().unwrap();

@@ -14,8 +14,11 @@ use super::progress::Progress;
 use super::syncer::Syncer;
 use super::versions::{self, Encoder, Insert};
 use crate::invariant::Must as _;
-use crate::storage::{Order, StorageError, VersionValue, in_order};
+use crate::storage::{Order, Pace, StorageError, VersionValue, in_order};
 use crate::values::block::StoredSize;
+
+/// Replaces [`cache::EVICT_AFTER_BYTES`] at [`Pace::Full`]. An eviction and its sync take about as long as writing a MiB.
+const CACHED_BYTES_MAX_AT_FULL_PACE: usize = 8 << 20;
 
 /// The state between the appends to one checkpoint.
 #[derive(Debug, Default)]
@@ -35,6 +38,7 @@ impl Appender {
         progress: &mut Progress,
         records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
+        pace: Pace,
     ) -> Result<(), StorageError> {
         let mut records = in_order(records, order, progress.last_version.clone()).peekable();
         if records.peek().is_none() {
@@ -50,16 +54,21 @@ impl Appender {
         let mut encoder = Encoder::default();
         let mut compressed = StoredSize::default();
         let mut joined = Vec::new();
+        let cached_bytes_max = match pace {
+            Pace::Gentle | Pace::Usual => cache::EVICT_AFTER_BYTES,
+            Pace::Full => CACHED_BYTES_MAX_AT_FULL_PACE,
+        };
         for record in records {
             let (key, value) = record.inspect_err(|_| db.fail())?;
             joined.clear();
             value.parts().into_iter().for_each(|part| joined.extend_from_slice(part));
             compressed.add(&key, &joined);
             encoder.push(stamp, progress, key, &joined);
-            self.insert(db, syncer, encoder.take_ready())?;
+            self.insert(db, syncer, encoder.take_ready(), cached_bytes_max)?;
         }
         progress.compressed_bytes += compressed.finish();
-        self.insert(db, syncer, encoder.finish())?;
+        self.insert(db, syncer, encoder.finish(), cached_bytes_max)?;
+        self.evict_if_above(db, syncer, cache::EVICT_AFTER_BYTES)?;
         // A batch begins by flushing sled's buffer, and would then rely on these inserts without a sync.
         db.flush()?;
         syncer.sync_flushed(db)
@@ -71,19 +80,31 @@ impl Appender {
         db: &Database,
         syncer: &mut Syncer,
         inserts: Vec<Insert>,
+        cached_bytes_max: usize,
     ) -> Result<(), StorageError> {
         for (key, value) in inserts {
             self.cached_bytes += value.len();
             syncer.sync_flushed(db)?;
             db.write(|db| db.insert(key, value).map(drop))?;
-            if self.cached_bytes >= cache::EVICT_AFTER_BYTES {
-                // To read an evicted page that is not flushed, sled would wait for the disk while it holds its lock.
-                db.flush()?;
-                syncer.sync_flushed(db)?;
-                cache::evict(db)?;
-                self.cached_bytes = 0;
-            }
+            self.evict_if_above(db, syncer, cached_bytes_max)?;
         }
+        Ok(())
+    }
+
+    fn evict_if_above(
+        &mut self,
+        db: &Database,
+        syncer: &mut Syncer,
+        cached_bytes_max: usize,
+    ) -> Result<(), StorageError> {
+        if self.cached_bytes < cached_bytes_max {
+            return Ok(());
+        }
+        // To read an evicted page that is not flushed, sled would wait for the disk while it holds its lock.
+        db.flush()?;
+        syncer.sync_flushed(db)?;
+        cache::evict(db)?;
+        self.cached_bytes = 0;
         Ok(())
     }
 }

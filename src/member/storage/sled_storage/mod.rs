@@ -56,7 +56,7 @@ use super::record::{Head, OWN_TABLE, decode_head, stored_key};
 use super::sync_count::{LogEnd, SyncCount, Synced};
 use super::version_file::{self, ExtendError, VersionFile};
 use super::{
-    Batch, Layout, Order, Placed, Storage, StorageError, Table, Usage, VersionValue, Visit,
+    Batch, Layout, Order, Pace, Placed, Storage, StorageError, Table, Usage, VersionValue, Visit,
     VisitVersion, counted_bytes,
 };
 use crate::invariant::invariant;
@@ -93,6 +93,7 @@ pub struct SledStorage {
     /// The number of synced writes.
     sync_count: SyncCount,
     appender: Appender,
+    pace: Pace,
     /// Whether new versions go to the version file.
     uses_file: bool,
     /// The version file, if it exists.
@@ -156,6 +157,7 @@ impl SledStorage {
             progress: Progress::default(),
             sync_count,
             appender: Appender::default(),
+            pace: Pace::default(),
             uses_file: layout == Layout::File,
             version_file: None,
             version_file_grew: false,
@@ -395,14 +397,19 @@ impl SledStorage {
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
-        if let Some(version_file) = &mut self.version_file {
-            return version_file.extend(records, order, placed);
-        }
-        // The file name must be durable before sled refers to the file.
-        self.names_synced = false;
-        let version_file = VersionFile::create(self.db.dir.as_path(), self.format == FORMAT_PLAIN)?;
-        self.sync_names()?;
-        self.version_file.insert(version_file).extend(records, order, placed)
+        let version_file = match &mut self.version_file {
+            Some(version_file) => version_file,
+            None => {
+                // The file name must be durable before sled refers to the file.
+                self.names_synced = false;
+                let created =
+                    VersionFile::create(self.db.dir.as_path(), self.format == FORMAT_PLAIN)?;
+                self.sync_names()?;
+                self.version_file.insert(created)
+            }
+        };
+        version_file.set_pace(self.pace);
+        version_file.extend(records, order, placed)
     }
 
     /// The version file, if it belongs to this table. Its keys are greater than those in sled.
@@ -460,10 +467,8 @@ impl Storage for SledStorage {
         self.uses_file = true;
     }
 
-    fn sync_often(&mut self, is_on: bool) {
-        if let Some(version_file) = &mut self.version_file {
-            version_file.sync_often(is_on);
-        }
+    fn set_pace(&mut self, pace: Pace) {
+        self.pace = pace;
     }
 
     fn append_versions_at(
@@ -474,8 +479,8 @@ impl Storage for SledStorage {
     ) -> Result<(), StorageError> {
         self.db.usable()?;
         if !self.uses_file {
-            let SledStorage { appender, db, syncer, progress, .. } = self;
-            return appender.append(db, syncer, progress, records, order);
+            let SledStorage { appender, db, syncer, progress, pace, .. } = self;
+            return appender.append(db, syncer, progress, records, order, *pace);
         }
         let mut records = records.peekable();
         let Some((first, _)) = records.peek() else { return Ok(()) };

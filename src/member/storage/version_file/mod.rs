@@ -41,16 +41,19 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use self::in_order::InOrder;
 use super::failpoint::{self, Operation};
 use super::record::STORED_COUNT_MAX;
-use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
-use super::{Order, Placed, VERSION_FLAGS_BYTES, VersionValue, Visit, VisitVersion};
+use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, Kind, RecordFile};
+use super::{Order, Pace, Placed, VERSION_FLAGS_BYTES, VersionValue, Visit, VisitVersion};
 use crate::invariant::Must as _;
 use crate::os::files;
 use crate::os::large_file::ShortSteps;
-use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, bytes_in_run};
+use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, block, bytes_in_run};
 
 /// The names of the version file and of its index in the checkpoint's directory.
 const FILE: &str = "frozen";
 pub(super) const INDEX: &str = "index";
+const FILE_KIND: Kind = Kind { name: FILE, block_bytes: block::CONTENT_BYTES };
+/// The index is only read as a whole, so its blocks can be large.
+const INDEX_KIND: Kind = Kind { name: INDEX, block_bytes: 32 << 10 };
 /// An empty file, which says that a read of the version file has failed.
 const MARKER: &str = "read-error";
 /// The number of the field `value` in `mvccpb.KeyValue`.
@@ -102,8 +105,8 @@ impl VersionFile {
         dir: &(impl Directory + ?Sized),
         is_plain: bool,
     ) -> io::Result<VersionFile> {
-        let index = (!is_plain).then(|| RecordFile::create(dir, INDEX, true)).transpose()?;
-        Ok(VersionFile::of(dir, RecordFile::create(dir, FILE, !is_plain)?, index))
+        let index = (!is_plain).then(|| RecordFile::create(dir, INDEX_KIND, true)).transpose()?;
+        Ok(VersionFile::of(dir, RecordFile::create(dir, FILE_KIND, !is_plain)?, index))
     }
 
     fn of(
@@ -136,8 +139,8 @@ impl VersionFile {
         let (len, records, last) = two_numbers(of_data)?;
         let (index_len, saved_bytes, _) =
             of_index.map(two_numbers).transpose()?.unwrap_or_default();
-        let data = RecordFile::open(dir, FILE, len)?;
-        let index = (index_len > 0).then(|| RecordFile::open(dir, INDEX, index_len));
+        let data = RecordFile::open(dir, FILE_KIND, len)?;
+        let index = (index_len > 0).then(|| RecordFile::open(dir, INDEX_KIND, index_len));
         let index = index.and_then(|index| index.inspect_err(warn_of_index).ok());
         let last = last.to_vec();
         let mut opened =
@@ -247,10 +250,11 @@ impl VersionFile {
         Ok(())
     }
 
-    /// See [`super::Storage::sync_often`].
-    pub(super) fn sync_often(&mut self, is_on: bool) {
+    /// See [`super::Storage::set_pace`].
+    pub(super) fn set_pace(&mut self, pace: Pace) {
         for file in self.index.iter_mut().chain([&mut self.data]) {
-            file.steps = ShortSteps::new(is_on);
+            file.steps = ShortSteps::new(pace == Pace::Gentle);
+            file.syncs_in_background = pace == Pace::Full;
         }
     }
 

@@ -78,6 +78,29 @@ fn values_of_any_size_are_read_from_compressed_and_plain_blocks() {
 }
 
 #[test]
+fn a_read_of_one_value_decompresses_few_others() {
+    let dir = TempDir::new().unwrap();
+    let versions: Vec<_> = (0..100).map(|number| version(number, 1000)).collect();
+    let (_, places) = write(dir.path(), &versions, false);
+    let blocks: Vec<_> = places.chunk_by(|one, next| one.end() == next.end()).collect();
+    assert_eq!(blocks.iter().map(|block| block.len()).max(), Some(4));
+}
+
+/// 0.3.0 wrote blocks of 32 KiB.
+#[test]
+fn a_file_with_large_blocks_is_read_and_extended() {
+    let dir = TempDir::new().unwrap();
+    let data = RecordFile::create(dir.path(), Kind { name: FILE, block_bytes: 32 << 10 }, true);
+    let index = RecordFile::create(dir.path(), INDEX_KIND, true);
+    let mut file = VersionFile::of(dir.path(), data.unwrap(), Some(index.unwrap()));
+    assert!(file.extend(&mut numbered(0..450), Order::Revisions, &mut drop).is_ok());
+    let mut file = reopen(dir.path(), &file);
+    assert!(file.extend(&mut numbered(450..900), Order::Revisions, &mut drop).is_ok());
+    let versions: Vec<_> = (0..900).map(|number| version(number, 1000)).collect();
+    assert_hold(&scan(&reopen(dir.path(), &file)).unwrap().1, &versions);
+}
+
+#[test]
 fn a_start_checks_a_large_file_only_if_it_is_the_only_copy_or_damage_was_found() {
     let versions: Vec<_> = (0..20).map(|number| version(number, 1000)).collect();
     for is_found_by_a_read in [false, true] {
