@@ -39,7 +39,18 @@ impl<'a> Changes<'a> {
         value: Option<&[u8]>,
     ) -> Result<(), StorageError> {
         let key = stored_key(table as u8, key);
-        let pieces_before = self.forget(table, &key)?;
+        let stored = self.db.call("read", |db| db.get(&key))?;
+        let pieces_before =
+            match stored.as_deref().map(|it| self.db.head_of(&key, it)).transpose()? {
+                None => 0,
+                // After a restart, renewals reset remaining TTLs that only the log had. sled would read a page for each.
+                Some(Some((Head::Whole(old), _)))
+                    if Some(old) == value && table == Table::Lease =>
+                {
+                    return Ok(());
+                }
+                Some(old) => self.forget(table, &key, old),
+            };
         let mut pieces_after = 0;
         if let Some(value) = value {
             let encoded = Encoded::record(self.stamp(), &key, &[], value);
@@ -78,12 +89,12 @@ impl<'a> Changes<'a> {
         (self.batch, self.progress)
     }
 
-    /// Takes what sled has under this key out of the progress. Returns the number of its pieces.
-    fn forget(&mut self, table: Table, key: &[u8]) -> Result<u64, StorageError> {
-        let Some(stored) = self.db.call("read", |db| db.get(key))? else { return Ok(0) };
-        let Some((head, checksum)) = self.db.head_of(key, &stored)? else {
+    /// Takes a stored record out of the progress; `None` is the envelope of a deleted one. Returns the number of its
+    /// pieces.
+    fn forget(&mut self, table: Table, key: &[u8], old: Option<(Head<'_>, u32)>) -> u64 {
+        let Some((head, checksum)) = old else {
             self.progress.bytes = self.progress.bytes.saturating_sub(RECORD_BYTES);
-            return Ok(0);
+            return 0;
         };
         let mut total = self.progress.total(table);
         total.remove(checksum);
@@ -93,7 +104,7 @@ impl<'a> Changes<'a> {
             Head::InPieces(pieces) => (pieces.len, pieces.count()),
         };
         self.progress.bytes = self.progress.bytes.saturating_sub(key.len() as u64 + value_bytes);
-        Ok(pieces)
+        pieces
     }
 
     fn put_own(&mut self, key: &[u8], value: &[u8]) {

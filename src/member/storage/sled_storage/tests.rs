@@ -259,6 +259,29 @@ fn sled_writes_the_versions_of_a_large_batch_about_once() {
     assert!(written_bytes < data_bytes * 5 / 4, "{written_bytes} bytes for {data_bytes}");
 }
 
+#[test]
+fn a_lease_that_has_not_changed_is_not_written_again() {
+    let dir = TempDir::new().unwrap();
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    // Returns the number of bytes that sled has written.
+    let mut put_leases = |first: u8| {
+        let (before, mut batch) = (storage.db.flushed_position().unwrap(), Batch::new());
+        for id in 0..200_u8 {
+            batch.put(Table::Lease, vec![id], vec![if id == 0 { first } else { id }]);
+        }
+        storage.write(batch).unwrap();
+        storage.sync().unwrap();
+        storage.db.flushed_position().unwrap() - before
+    };
+    let (all, one) = (put_leases(1), put_leases(2));
+    assert!(one < all / 10, "{one} bytes for one lease, and {all} for all");
+    drop(storage);
+    let tables = Tables::search(dir.path()).unwrap().unwrap();
+    assert!(tables.is_latest && tables.is_complete(Table::Lease));
+    let values = tables.rows(Table::Lease).map(|(_, value)| value[0]);
+    assert!(values.eq([2].into_iter().chain(1..200)));
+}
+
 /// The highest position that a header in sled's file names as written, and the end of the log in that file.
 fn named_and_end(dir: &Path) -> (i64, i64) {
     let (mut named, mut end) = (-1, 0);
@@ -364,8 +387,13 @@ fn a_lost_segment_is_found_before_sled_empties_the_file() {
 
 #[test]
 fn versions_leave_the_cache_of_sled_after_they_were_written_or_read() {
+    [Pace::Usual, Pace::Full].into_iter().for_each(assert_versions_leave_the_cache);
+}
+
+fn assert_versions_leave_the_cache(pace: Pace) {
     let dir = TempDir::new().unwrap();
     let mut storage = SledStorage::open(dir.path()).unwrap();
+    storage.set_pace(pace);
     commit(&mut storage, many_versions(0..1_000, 0));
     // A value that stays in the cache has the same address each time. These handles keep the addresses in use.
     let read = |storage: &SledStorage| -> Vec<sled::IVec> {
