@@ -35,9 +35,12 @@ use super::dir::{CrashPoint, Directory};
 use crate::os::disk_space::DiskSpace;
 use crate::os::large_file::{self, SYNC_EVERY_BYTES, Unlinked};
 
-/// Maximum number of ready files. Only one is created in advance; a second one is always a reused
-/// segment.
-pub(super) const SPARES_MAX: usize = 2;
+/// Maximum number of ready files. Only one is created in advance; the others are reused segments. Under steady large
+/// writes, a truncation retires this many, and each that is not kept must be filled with zeros again.
+pub(super) const SPARES_MAX: usize = 4;
+/// The maximum if the disk has less free space than [`AMPLE_SEGMENTS`].
+const SPARES_MAX_ON_SMALL_DISK: usize = 2;
+const AMPLE_SEGMENTS: u64 = 16;
 /// Zeros are written in chunks of this size, and each chunk is synced. So stopping the thread waits
 /// for at most one chunk, or for freeing the space of one segment.
 const FILL_CHUNK_BYTES: u64 = SYNC_EVERY_BYTES;
@@ -233,17 +236,22 @@ impl SparesState {
         }
     }
 
-    /// Turns retired segments of exactly the full size into spares, until `SPARES_MAX` are ready, and removes the
+    /// Turns retired segments of exactly the full size into spares, until enough are ready, and removes the
     /// others. A removed file stays open in `to_free`, so it keeps its space until the directory is synced.
     fn recycle(&self, segments: Vec<PathBuf>) -> Result<(), LogError> {
         let mut renamed = Vec::new();
         let mut to_free = Vec::new();
+        let spares_max = if self.has_free_segments(AMPLE_SEGMENTS) {
+            SPARES_MAX
+        } else {
+            SPARES_MAX_ON_SMALL_DISK
+        };
         for segment in segments {
             let metadata = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
             // The segment gets a number for its new name only if it is kept as a spare.
             let number = {
                 let mut state = self.state.lock();
-                let has_room = state.ready.len() + renamed.len() < SPARES_MAX;
+                let has_room = state.ready.len() + renamed.len() < spares_max;
                 if has_room && metadata.len() == self.segment_bytes {
                     state.next_number += 1;
                     Some(state.next_number - 1)
@@ -298,8 +306,7 @@ impl SparesState {
     fn write_zeros(&self, path: &Path, bytes: u64) -> Result<bool, LogError> {
         let failed = |e| LogError::io("write", path, e);
         // The writer, the checkpoint and clients need the remaining space more than a spare does.
-        let enough_bytes = self.segment_bytes.saturating_mul(FREE_SEGMENTS_MIN);
-        if DiskSpace::of(self.dir.path()).is_some_and(|space| space.free_bytes < enough_bytes) {
+        if !self.has_free_segments(FREE_SEGMENTS_MIN) {
             return Err(failed(io::ErrorKind::StorageFull.into()));
         }
         let mut file: File = self.dir.create(path)?;
@@ -318,6 +325,12 @@ impl SparesState {
             self.dir.sync_file(&file, path)?;
         }
         Ok(true)
+    }
+
+    /// Whether the disk has room for so many more segments, as far as is known.
+    fn has_free_segments(&self, count: u64) -> bool {
+        let bytes = self.segment_bytes.saturating_mul(count);
+        DiskSpace::of(self.dir.path()).is_none_or(|space| space.free_bytes >= bytes)
     }
 
     /// Pauses while the zeros are ahead of the log. Without syncs, they cannot delay it.
