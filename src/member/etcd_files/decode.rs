@@ -107,14 +107,13 @@ pub(super) fn bad_row(bucket: Bucket, key: &[u8], problem: &'static str) -> Deco
     DecodeError::Row { bucket: bucket.name(), key: format!("\"{shown}{more}\""), problem }
 }
 
-/// Reads a file and calls `visit` with each record of a key, in revision order. The bytes of a
-/// record are slices of a larger buffer: copy what you keep.
+/// Reads a file and calls `visit` with each record of a key, in revision order.
 ///
 /// # Errors
 /// [`DecodeError`], and those of `visit`.
 pub fn read<E: From<DecodeError>>(
     database: &Database,
-    mut visit: impl FnMut(Revision, bool, &Bytes) -> Result<(), E>,
+    mut visit: impl FnMut(Revision, bool, &[u8]) -> Result<(), E>,
 ) -> Result<Contents, E> {
     let read = |error: ReadError| E::from(DecodeError::from(error));
     let mut contents = Contents { compact_revision: -1, ..Contents::default() };
@@ -131,10 +130,10 @@ pub fn read<E: From<DecodeError>>(
         while let Some(row) = rows.next().map_err(read)? {
             match named {
                 Some(Bucket::Key) => {
-                    let (revision, tombstone) = contents.record(&row)?;
-                    visit(revision, tombstone, &row.value)?;
+                    let (revision, tombstone) = contents.record(row)?;
+                    visit(revision, tombstone, row.value)?;
                 }
-                Some(named) => contents.row(named, &row)?,
+                Some(named) => contents.row(named, row)?,
                 None => {}
             }
         }
@@ -146,31 +145,31 @@ pub fn read<E: From<DecodeError>>(
 
 impl Contents {
     /// Reads a row of the bucket `key`.
-    fn record(&mut self, row: &Row) -> Result<(Revision, bool), DecodeError> {
-        let (revision, tombstone) = record_key(&row.key)
-            .ok_or_else(|| bad_row(Bucket::Key, &row.key, "the key is not a revision"))?;
+    fn record(&mut self, row: Row<'_>) -> Result<(Revision, bool), DecodeError> {
+        let (revision, tombstone) = record_key(row.key)
+            .ok_or_else(|| bad_row(Bucket::Key, row.key, "the key is not a revision"))?;
         if revision <= self.last {
             return Err(RestoreError::OutOfOrder { found: revision, last: self.last }.into());
         }
-        check_record(revision, tombstone, &row.value)?;
+        check_record(revision, tombstone, row.value)?;
         self.last = revision;
         self.records += 1;
-        self.rolling.record(revision, tombstone, &row.value);
+        self.rolling.record(revision, tombstone, row.value);
         Ok((revision, tombstone))
     }
 
     /// Reads a row of another bucket.
-    fn row(&mut self, bucket: Bucket, Row { key, value }: &Row) -> Result<(), DecodeError> {
+    fn row(&mut self, bucket: Bucket, Row { key, value }: Row<'_>) -> Result<(), DecodeError> {
         let bad = |problem| bad_row(bucket, key, problem);
         match bucket {
             Bucket::Key | Bucket::Cluster => {}
             Bucket::Alarm => {
-                let alarm = AlarmMember::decode(key.as_ref()).map_err(|_| bad("not an alarm"))?;
+                let alarm = AlarmMember::decode(key).map_err(|_| bad("not an alarm"))?;
                 self.alarms.push(alarm);
             }
             Bucket::Lease => {
-                let lease = Lease::decode(value.as_ref()).map_err(|_| bad("not a lease"))?;
-                if *key != lease.id.to_be_bytes()[..] || lease.id == 0 {
+                let lease = Lease::decode(value).map_err(|_| bad("not a lease"))?;
+                if key != lease.id.to_be_bytes() || lease.id == 0 {
                     return Err(bad("the lease ID does not match the key"));
                 }
                 self.leases.push(lease);
@@ -183,7 +182,7 @@ impl Contents {
                 self.members.push(member);
             }
             Bucket::MembersRemoved => {
-                let id = hex_id(key).filter(|_| value == REMOVED);
+                let id = hex_id(key).filter(|_| value == REMOVED.as_bytes());
                 self.removed_members.push(id.ok_or_else(|| bad("not a removed member"))?);
             }
             Bucket::Meta => self.meta(key, value).ok_or_else(|| bad("invalid value"))?,
@@ -197,7 +196,7 @@ impl Contents {
         Ok(())
     }
 
-    fn auth(&mut self, table: AuthTable, key: &Bytes, value: &Bytes) {
+    fn auth(&mut self, table: AuthTable, key: &[u8], value: &[u8]) {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         self.auth.push(AuthRow { table, key, value });
     }
@@ -277,11 +276,11 @@ pub(super) fn member(json: &[u8]) -> Option<MemberRecord> {
 mod tests {
     use super::*;
 
-    fn row(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Row {
-        Row {
-            key: Bytes::copy_from_slice(key.as_ref()),
-            value: Bytes::copy_from_slice(value.as_ref()),
-        }
+    fn row<'a>(
+        key: &'a (impl AsRef<[u8]> + ?Sized),
+        value: &'a (impl AsRef<[u8]> + ?Sized),
+    ) -> Row<'a> {
+        Row { key: key.as_ref(), value: value.as_ref() }
     }
 
     #[test]
@@ -299,7 +298,7 @@ mod tests {
     fn a_member_is_read_as_etcd_writes_it() {
         let mut contents = Contents::default();
         let json = r#"{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default","clientURLs":["http://localhost:2379"]}"#;
-        contents.row(Bucket::Members, &row("8e9e05c52164694d", json)).unwrap();
+        contents.row(Bucket::Members, row("8e9e05c52164694d", json)).unwrap();
         assert_eq!(
             contents.members,
             [MemberRecord {
@@ -310,10 +309,10 @@ mod tests {
                 is_learner: false,
             }]
         );
-        let wrong = contents.row(Bucket::Members, &row("8e9e05c52164694e", json)).unwrap_err();
+        let wrong = contents.row(Bucket::Members, row("8e9e05c52164694e", json)).unwrap_err();
         assert!(wrong.to_string().contains("the member ID does not match the key"), "{wrong}");
         for bad in ["", "{}", r#"{"id":-1}"#, r#"{"id":1,"peerURLs":[1]}"#] {
-            assert!(contents.row(Bucket::Members, &row("1", bad)).is_err(), "{bad}");
+            assert!(contents.row(Bucket::Members, row("1", bad)).is_err(), "{bad}");
         }
     }
 
@@ -322,10 +321,10 @@ mod tests {
         let mut contents = Contents { compact_revision: -1, ..Contents::default() };
         let mark = |main| Revision { main, sub: 0 }.record_key(false);
         assert_eq!((contents.compact_revision, contents.revision()), (-1, 1));
-        contents.row(Bucket::Meta, &row(meta::SCHEDULED_COMPACT_REVISION, mark(9))).unwrap();
-        contents.row(Bucket::Meta, &row(meta::FINISHED_COMPACT_REVISION, mark(5))).unwrap();
+        contents.row(Bucket::Meta, row(meta::SCHEDULED_COMPACT_REVISION, &mark(9))).unwrap();
+        contents.row(Bucket::Meta, row(meta::FINISHED_COMPACT_REVISION, &mark(5))).unwrap();
         assert_eq!((contents.compact_revision, contents.revision()), (9, 9));
-        assert!(contents.row(Bucket::Meta, &row(meta::TERM, "1")).is_err());
+        assert!(contents.row(Bucket::Meta, row(meta::TERM, "1")).is_err());
     }
 
     #[test]
@@ -342,12 +341,12 @@ mod tests {
             };
             kv.encode_to_vec()
         };
-        contents.record(&row(at(5).record_key(false), kv(5))).unwrap();
-        contents.record(&row(at(6).record_key(true), b"\x0a\x01a")).unwrap();
-        assert!(contents.record(&row(at(6).record_key(false), kv(6))).is_err());
-        assert!(contents.record(&row(at(7).record_key(false), kv(6))).is_err());
-        assert!(contents.record(&row(at(7).record_key(true), b"")).is_err(), "nothing deleted");
-        contents.record(&row(at(7).record_key(false), b"")).unwrap();
+        contents.record(row(&at(5).record_key(false), &kv(5))).unwrap();
+        contents.record(row(&at(6).record_key(true), b"\x0a\x01a")).unwrap();
+        assert!(contents.record(row(&at(6).record_key(false), &kv(6))).is_err());
+        assert!(contents.record(row(&at(7).record_key(false), &kv(6))).is_err());
+        assert!(contents.record(row(&at(7).record_key(true), b"")).is_err(), "nothing deleted");
+        contents.record(row(&at(7).record_key(false), b"")).unwrap();
         assert_eq!((contents.last, contents.records), (at(7), 3));
     }
 }

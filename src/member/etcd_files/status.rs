@@ -1,7 +1,6 @@
 //! The values that `snapshot status` prints, identical to those of `etcdutl snapshot status`.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use super::bolt::read::Database;
 use super::decode::{DecodeError, bad_row, record_key};
@@ -35,7 +34,7 @@ pub fn status(database: &Database) -> Result<Status, DecodeError> {
         total_size: database.size_bytes(),
         version: String::new(),
     };
-    let mut keys: HashSet<Arc<[u8]>> = HashSet::new();
+    let mut keys: HashSet<Box<[u8]>> = HashSet::new();
     let mut scan = database.scan()?;
     let buckets = scan.buckets()?;
     if !buckets.iter().any(|bucket| bucket.name == Bucket::Meta.name()) {
@@ -46,23 +45,23 @@ pub fn status(database: &Database) -> Result<Status, DecodeError> {
         let named = Bucket::named(&bucket.name);
         let mut rows = scan.rows(bucket)?;
         while let Some(row) = rows.next()? {
-            status.hash = crc32c::crc32c_append(status.hash, &row.key);
-            status.hash = crc32c::crc32c_append(status.hash, &row.value);
+            status.hash = crc32c::crc32c_append(status.hash, row.key);
+            status.hash = crc32c::crc32c_append(status.hash, row.value);
             match named {
                 Some(Bucket::Key) => {
-                    let (revision, tombstone) = record_key(&row.key).ok_or_else(|| {
-                        bad_row(Bucket::Key, &row.key, "the key is not a revision")
+                    let (revision, tombstone) = record_key(row.key).ok_or_else(|| {
+                        bad_row(Bucket::Key, row.key, "the key is not a revision")
                     })?;
                     status.revision = revision.main;
-                    let key = check_record(revision, tombstone, &row.value)?;
+                    let key = check_record(revision, tombstone, row.value)?;
                     if tombstone {
-                        keys.remove(&key);
+                        keys.remove(key);
                     } else {
-                        keys.insert(key);
+                        keys.insert(key.into());
                     }
                 }
-                Some(Bucket::Meta) if row.key == meta::STORAGE_VERSION => {
-                    status.version = String::from_utf8_lossy(&row.value).into_owned();
+                Some(Bucket::Meta) if row.key == meta::STORAGE_VERSION.as_bytes() => {
+                    status.version = String::from_utf8_lossy(row.value).into_owned();
                 }
                 _ => {}
             }

@@ -24,6 +24,7 @@
 
 mod by_revision;
 mod chain;
+mod fields;
 mod hash;
 mod history;
 mod jump;

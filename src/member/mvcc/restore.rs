@@ -4,16 +4,14 @@
 //! compacted, even if their memory is not freed yet, so equal stores have equal records.
 
 use bytes::Bytes;
-use prost::Message as _;
 
 use super::chain::Chain;
+use super::fields::Fields;
 use super::history::{History, SUB_MAX};
-use super::keys::Key;
 use super::record::{Record, size_bytes};
 use super::store::Store;
 use super::tree::Tree;
 use super::{Revision, Version};
-use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, Place};
 
 /// Limit of revisions and versions, which later writes must be able to increase.
@@ -212,27 +210,40 @@ impl Store {
 ///
 /// # Errors
 /// [`RestoreError::Damaged`].
-pub(crate) fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Key, RestoreError> {
-    decode(found, tombstone, kv.clone()).map(|(key, _)| Key::from(&key[..]))
+pub(crate) fn check(found: Revision, tombstone: bool, kv: &[u8]) -> Result<&[u8], RestoreError> {
+    checked_fields(found, tombstone, kv).map(|fields| fields.key)
 }
 
 /// Decodes the key and the version from a record.
 fn decode(found: Revision, tombstone: bool, kv: Bytes) -> Result<(Bytes, Version), RestoreError> {
+    let Fields { key, create_revision, version, lease, .. } =
+        checked_fields(found, tombstone, &kv)?;
+    let key = kv.slice_ref(key);
+    let version = if tombstone {
+        Version::tombstone(found)
+    } else if kv.is_empty() {
+        Version::of_empty_record(found)
+    } else {
+        Version { revision: found, create_revision, version, lease, kv: Kv::Memory(kv) }
+    };
+    Ok((key, version))
+}
+
+fn checked_fields(found: Revision, tombstone: bool, kv: &[u8]) -> Result<Fields<'_>, RestoreError> {
     let damaged = |problem| RestoreError::Damaged { found, problem };
     if !(0..=SUB_MAX).contains(&found.sub) {
         return Err(damaged("the revision is out of range"));
     }
     if kv.is_empty() && !tombstone {
-        return Ok((Bytes::new(), Version::of_empty_record(found)));
+        return Ok(Fields::default());
     }
-    // This copies neither the key nor the value.
-    let decoded = KeyValue::decode(kv.clone()).map_err(|_| damaged("not a valid KeyValue"))?;
-    let KeyValue { key, create_revision, mod_revision, version, lease, .. } = decoded;
+    let fields = Fields::decode(kv).ok_or_else(|| damaged("not a valid KeyValue"))?;
+    let Fields { key, create_revision, mod_revision, version, .. } = fields;
     if key.is_empty() {
         return Err(damaged("the key is missing"));
     }
     if tombstone {
-        return Ok((key, Version::tombstone(found)));
+        return Ok(fields);
     }
     if mod_revision != found.main {
         return Err(damaged("mod_revision differs from the record's revision"));
@@ -240,5 +251,5 @@ fn decode(found: Revision, tombstone: bool, kv: Bytes) -> Result<(Bytes, Version
     if !(1..=NUMBER_MAX).contains(&version) || !(1..=found.main).contains(&create_revision) {
         return Err(damaged("version or create_revision is out of range"));
     }
-    Ok((key, Version { revision: found, create_revision, version, lease, kv: Kv::Memory(kv) }))
+    Ok(fields)
 }

@@ -65,7 +65,7 @@ impl Snapshot {
         mut visit: impl FnMut(Record) -> Result<(), String>,
     ) -> Result<Revisions, String> {
         let contents = decode::read(&self.database, |revision, is_delete, bytes| {
-            let kv = KeyValue::decode(bytes.clone()).map_err(|error| error.to_string());
+            let kv = KeyValue::decode(bytes).map_err(|error| error.to_string());
             kv.and_then(|kv| visit(Record { revision, is_delete, kv })).map_err(ReadError::Other)
         });
         match contents {

@@ -24,7 +24,7 @@ fn contents(path: &Path) -> (Records, Vec<i64>, i64) {
     file.check_hash().unwrap();
     let mut records = Records::new();
     let rest = decode::read(&file.database().unwrap(), |revision, tombstone, kv| {
-        records.insert(revision, (tombstone, kv.clone()));
+        records.insert(revision, (tombstone, kv.to_vec().into()));
         Ok::<_, DecodeError>(())
     });
     let rest = rest.unwrap();

@@ -6,11 +6,8 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
-
 use super::source::Source;
-use super::{StageError, StagingDirectory, entry_names};
-use crate::etcd_files::decode::{self, DecodeError};
+use super::{StageError, StagingDirectory, copy, entry_names};
 use crate::etcd_files::marker;
 use crate::log::{
     BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore as _, Options,
@@ -19,17 +16,14 @@ use crate::log::{
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::snapshot::records;
 use crate::state::{AuthRow, Delta, Dirty};
-use crate::storage::{DiskGenerations, Generations as _, SledLimit, Storage, StorageError};
+use crate::storage::{DiskGenerations, Generations as _, SledLimit, Storage};
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// Where the raft logs of restored members begin.
 pub const RESTORED: LogId = LogId { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
 
-/// Key versions are written in batches of at most this many bytes or records.
+/// The log is synced after this many bytes of entries.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-const BATCH_RECORDS_MAX: usize = 1 << 16;
-/// The number of records between two progress reports.
-const RECORDS_PER_PROGRESS: u64 = 4096;
 
 /// What becomes of the revision at the first start of a restored member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,36 +78,8 @@ impl NewMember {
         storage: &mut dyn Storage,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
-        let Source { file, database, contents, .. } = source;
-        let mut batch = Vec::new();
-        let mut batch_bytes = 0;
-        let mut count = 0;
-        let read = decode::read(database, |revision, tombstone, kv| {
-            batch.push((
-                records::key(revision),
-                records::value(tombstone, Bytes::copy_from_slice(kv)),
-            ));
-            batch_bytes += kv.len();
-            if batch_bytes >= BATCH_BYTES_MAX || batch.len() >= BATCH_RECORDS_MAX {
-                storage.append_versions(&mut batch.drain(..)).map_err(CopyError::Storage)?;
-                batch_bytes = 0;
-            }
-            count += 1;
-            if count % RECORDS_PER_PROGRESS == 0 {
-                progress(count);
-            }
-            Ok(())
-        });
-        let read = match read {
-            Ok(read) => read,
-            Err(CopyError::Storage(error)) => return Err(error.into()),
-            Err(CopyError::Decode(error)) => return Err(file.content_error(error).into()),
-        };
-        // The second pass must have read the same data as the first, in `Source::open`.
-        if read.rolling != contents.rolling || read.records != contents.records {
-            return Err(StageError::Changed(file.path().to_owned()));
-        }
-        storage.append_versions(&mut batch.into_iter())?;
+        let contents = &source.contents;
+        copy::versions(source, storage, progress)?;
         // Everything but the key versions is written as one set of changes, in which `None` would be a deletion.
         let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
         let auth = contents.auth.iter().cloned();
@@ -124,7 +90,7 @@ impl NewMember {
             dirty: Dirty { leases: leases.collect(), auth: auth.collect(), ..Dirty::default() },
         };
         records::fill(storage, &rest)?;
-        progress(count);
+        progress(contents.records);
         Ok(())
     }
 
@@ -254,17 +220,5 @@ impl StagingDirectory {
         }
         marker::put(&self.dir, true);
         Ok(())
-    }
-}
-
-/// An error while the database is copied to the checkpoint.
-enum CopyError {
-    Storage(StorageError),
-    Decode(DecodeError),
-}
-
-impl From<DecodeError> for CopyError {
-    fn from(error: DecodeError) -> CopyError {
-        CopyError::Decode(error)
     }
 }

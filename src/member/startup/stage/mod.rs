@@ -18,6 +18,7 @@
 //! The database is read twice. The first pass writes nothing and finds all errors in the database
 //! ([`Source::open`]). `--initial-snapshot` reads and copies its file with the same code, without a staging directory.
 
+mod copy;
 mod fill;
 mod source;
 
@@ -68,6 +69,11 @@ pub enum StageError {
     /// The file changed between the two passes.
     #[error("{} changed while it was read: use a copy that no process writes to", .0.display())]
     Changed(PathBuf),
+    /// The thread that reads the file cannot be started.
+    #[error(
+        "cannot start a thread: {0}. Raise the limit of processes or memory, and run this again"
+    )]
+    Thread(io::Error),
     /// Another process is creating or opening a member in this data directory.
     #[error(
         "data-dir {} is in use by a starting server or another restore. Stop that server or wait \

@@ -19,10 +19,10 @@
 //! freelist (etcd writes none). Pages at or above the high water mark are not checked.
 
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::{io, mem};
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 
 use super::format::{
     BRANCH_ELEMENT_BYTES, BRANCH_PAGE, BUCKET_ELEMENT, BUCKET_HEADER_BYTES, BranchElement,
@@ -43,6 +43,7 @@ const DEPTH_MAX: usize = 48;
 const RUN_BYTES_MAX: u64 = 1 << 30;
 /// The maximum number of buckets. etcd has ten.
 const BUCKETS_MAX: usize = 1000;
+const CUT_OFF: &str = "a row extends beyond the page";
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +129,7 @@ impl Database {
                 seen: vec![0; usize::try_from(self.meta.high_water / 64 + 1).unwrap_or_default()],
                 ahead: Bytes::new(),
                 ahead_at: 0,
+                previous: Bytes::new(),
             },
         };
         // The two meta pages.
@@ -191,13 +193,13 @@ pub(crate) struct BucketRow {
     page: u64,
 }
 
-/// A row. It keeps its whole read buffer in memory: copy what you keep.
-#[derive(Debug, Clone)]
-pub(crate) struct Row {
+/// A row in the page that a scan has reached.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Row<'a> {
     /// The key.
-    pub(crate) key: Bytes,
+    pub(crate) key: &'a [u8],
     /// The value.
-    pub(crate) value: Bytes,
+    pub(crate) value: &'a [u8],
 }
 
 /// One pass over a file. It can read each bucket once.
@@ -222,7 +224,7 @@ impl<'a> Scan<'a> {
             if buckets.len() == BUCKETS_MAX {
                 return Err(ReadError::Page { page, problem: "too many buckets" });
             }
-            let (name, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+            let (name, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             buckets.push(BucketRow { name, value, page });
         }
         Ok(buckets)
@@ -274,7 +276,7 @@ impl Rows<'_, '_> {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub(crate) fn next(&mut self) -> Result<Option<Row>, ReadError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
         match self.walk.next(self.pages)? {
             None => Ok(None),
             Some(Element { flags: 0, key, value, .. }) => Ok(Some(Row { key, value })),
@@ -294,6 +296,8 @@ struct Pages<'a> {
     /// The last data read. `ahead_at` is its position in the file.
     ahead: Bytes,
     ahead_at: u64,
+    /// The data before `ahead`. Its memory is reused if no page refers to it any more.
+    previous: Bytes,
 }
 
 impl Pages<'_> {
@@ -352,9 +356,10 @@ impl Pages<'_> {
             let goes_on = (self.ahead_at..=ahead_end).contains(&at);
             let wanted = if goes_on { len.max(READ_AHEAD_BYTES) } else { len };
             let wanted = wanted.min(self.database.len.saturating_sub(at));
-            let mut read = BytesMut::zeroed(usize::try_from(wanted).unwrap_or_default());
+            let mut read = mem::take(&mut self.previous).try_into_mut().unwrap_or_default();
+            read.resize(usize::try_from(wanted).unwrap_or_default(), 0);
             self.database.file.read_exact_at(&mut read, at)?;
-            self.ahead = read.freeze();
+            self.previous = mem::replace(&mut self.ahead, read.freeze());
             self.ahead_at = at;
         }
         let mut bytes = self.ahead.clone();
@@ -395,11 +400,20 @@ struct Frame {
     next: usize,
 }
 
+impl Frame {
+    /// Returns the position of the next element in the page, and moves past it.
+    fn take_element(&mut self) -> usize {
+        let at = PAGE_HEADER_BYTES + self.next * LEAF_ELEMENT_BYTES.max(BRANCH_ELEMENT_BYTES);
+        self.next += 1;
+        at
+    }
+}
+
 /// An element of a leaf, and the number of its page.
-struct Element {
+struct Element<'a> {
     flags: u32,
-    key: Bytes,
-    value: Bytes,
+    key: &'a [u8],
+    value: &'a [u8],
     page: u64,
 }
 
@@ -407,12 +421,12 @@ struct Element {
 #[derive(Debug)]
 struct Walk {
     frames: Vec<Frame>,
-    last_key: Bytes,
+    last_key: Vec<u8>,
 }
 
 impl Walk {
     fn from_page(pages: &mut Pages<'_>, root: u64) -> Result<Walk, ReadError> {
-        let mut walk = Walk { frames: Vec::new(), last_key: Bytes::new() };
+        let mut walk = Walk { frames: Vec::new(), last_key: Vec::new() };
         walk.descend(pages, root)?;
         Ok(walk)
     }
@@ -423,7 +437,7 @@ impl Walk {
         let problem = "an inline bucket in it is not a leaf page";
         let header = header.ok_or(ReadError::Page { page, problem })?;
         let frame = Frame { page, header, bytes, next: 0 };
-        Ok(Walk { frames: vec![frame], last_key: Bytes::new() })
+        Ok(Walk { frames: vec![frame], last_key: Vec::new() })
     }
 
     fn descend(&mut self, pages: &mut Pages<'_>, page: u64) -> Result<(), ReadError> {
@@ -442,52 +456,58 @@ impl Walk {
         Ok(())
     }
 
-    fn next(&mut self, pages: &mut Pages<'_>) -> Result<Option<Element>, ReadError> {
-        loop {
-            let Some(frame) = self.frames.last_mut() else { return Ok(None) };
+    fn next(&mut self, pages: &mut Pages<'_>) -> Result<Option<Element<'_>>, ReadError> {
+        self.go_to_leaf(pages)?;
+        let Some(frame) = self.frames.last_mut() else { return Ok(None) };
+        let page = frame.page;
+        let damaged = |problem| ReadError::Page { page, problem };
+        let at = frame.take_element();
+        let element = frame.bytes.get(at..).unwrap_or_default();
+        let found = LeafElement::decode(element).ok_or(damaged(CUT_OFF))?;
+        let LeafElement { flags, pos, key_len, value_len } = found;
+        let key = slice(&frame.bytes, at, pos, 0, key_len).ok_or(damaged(CUT_OFF))?;
+        let value = slice(&frame.bytes, at, pos, key_len, value_len).ok_or(damaged(CUT_OFF))?;
+        if key.is_empty() || *key <= *self.last_key {
+            return Err(damaged("its keys are not in order"));
+        }
+        key.clone_into(&mut self.last_key);
+        Ok(Some(Element { flags, key, value, page }))
+    }
+
+    /// Continues until the last frame is a leaf with an element left to read, or no frame is left.
+    fn go_to_leaf(&mut self, pages: &mut Pages<'_>) -> Result<(), ReadError> {
+        while let Some(frame) = self.frames.last_mut() {
             if frame.next == usize::from(frame.header.count) {
                 self.frames.pop();
                 continue;
             }
+            if frame.header.flags == LEAF_PAGE {
+                break;
+            }
             let page = frame.page;
             let damaged = |problem| ReadError::Page { page, problem };
-            let is_leaf = frame.header.flags == LEAF_PAGE;
-            let at = PAGE_HEADER_BYTES + frame.next * LEAF_ELEMENT_BYTES.max(BRANCH_ELEMENT_BYTES);
-            let element = frame.bytes.get(at..).unwrap_or_default();
             let is_first = frame.next == 0;
-            frame.next += 1;
-            let cut_off = "a row extends beyond the page";
-            if is_leaf {
-                let found = LeafElement::decode(element).ok_or(damaged(cut_off))?;
-                let LeafElement { flags, pos, key_len, value_len } = found;
-                let key = slice(&frame.bytes, at, pos, 0, key_len).ok_or(damaged(cut_off))?;
-                let value = slice(&frame.bytes, at, pos, key_len, value_len);
-                let value = value.ok_or(damaged(cut_off))?;
-                if key.is_empty() || key <= self.last_key {
-                    return Err(damaged("its keys are not in order"));
-                }
-                self.last_key = key.clone();
-                return Ok(Some(Element { flags, key, value, page }));
-            }
-            let found = BranchElement::decode(element).ok_or(damaged(cut_off))?;
-            let key = slice(&frame.bytes, at, found.pos, 0, found.key_len);
-            let key = key.ok_or(damaged(cut_off))?;
+            let at = frame.take_element();
+            let branch = frame.bytes.clone();
+            let element = branch.get(at..).unwrap_or_default();
+            let found = BranchElement::decode(element).ok_or(damaged(CUT_OFF))?;
+            let key = slice(&branch, at, found.pos, 0, found.key_len).ok_or(damaged(CUT_OFF))?;
             // All previous keys must be smaller than this key. The first row below must not be
             // smaller than it, which `check_first` checks. The key of a branch's first child may be
             // outdated.
-            if !is_first && key <= self.last_key {
+            if !is_first && *key <= *self.last_key {
                 return Err(damaged("its keys are not in order"));
             }
-            let last = self.last_key.clone();
             self.descend(pages, found.page)?;
             if !is_first {
-                self.check_first(&key, &last)?;
+                self.check_first(key)?;
             }
         }
+        Ok(())
     }
 
-    /// Checks that the first key of the page just entered is at least `from` and above `last`.
-    fn check_first(&self, from: &Bytes, last: &Bytes) -> Result<(), ReadError> {
+    /// Checks that the first key of the page just entered is at least `from` and above the last key.
+    fn check_first(&self, from: &[u8]) -> Result<(), ReadError> {
         let Some(frame) = self.frames.last() else { return Ok(()) };
         let damaged = |problem| ReadError::Page { page: frame.page, problem };
         let element = frame.bytes.get(PAGE_HEADER_BYTES..).unwrap_or_default();
@@ -495,13 +515,13 @@ impl Walk {
             LEAF_PAGE => LeafElement::decode(element).map(|row| (row.pos, row.key_len)),
             _ => BranchElement::decode(element).map(|child| (child.pos, child.key_len)),
         }
-        .ok_or(damaged("a row extends beyond the page"))?;
+        .ok_or(damaged(CUT_OFF))?;
         if frame.header.count == 0 {
             return Ok(());
         }
         let first = slice(&frame.bytes, PAGE_HEADER_BYTES, pos, 0, len);
-        let first = first.ok_or(damaged("a row extends beyond the page"))?;
-        if first < *from || first <= *last {
+        let first = first.ok_or(damaged(CUT_OFF))?;
+        if first < from || *first <= *self.last_key {
             return Err(damaged("its first key is smaller than its key in the parent page"));
         }
         Ok(())
@@ -509,10 +529,10 @@ impl Walk {
 }
 
 /// Returns `len` bytes that start `pos + skipped` bytes after the start `at` of an element.
-fn slice(page: &Bytes, at: usize, pos: u32, skipped: u32, len: u32) -> Option<Bytes> {
+fn slice(page: &[u8], at: usize, pos: u32, skipped: u32, len: u32) -> Option<&[u8]> {
     let start = at.checked_add(pos as usize)?.checked_add(skipped as usize)?;
     let end = start.checked_add(len as usize)?;
-    (end <= page.len()).then(|| page.slice(start..end))
+    page.get(start..end)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::*;
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
 
 /// Runs both passes over the rows and returns the file.
-fn file(buckets: &[(&'static str, Rows)]) -> Vec<u8> {
+pub(crate) fn file(buckets: &[(&'static str, Rows)]) -> Vec<u8> {
     let plan = pass(Writer::planning(), buckets, &mut Vec::new());
     let mut file = Vec::new();
     assert_eq!(pass(Writer::writing(plan), buckets, &mut file), plan);
