@@ -12,6 +12,7 @@ pub enum Group {
     Watch,
     Cluster,
     Maintenance,
+    Operations,
     Kubernetes,
     ControlPlane,
     Million,
@@ -56,7 +57,7 @@ const fn spec(group: Group, name: &'static str, subject: &'static str) -> Spec {
 }
 
 /// All groups, in the order in which `all` runs them.
-pub static GROUPS: [Spec; 20] = [
+pub static GROUPS: [Spec; 21] = [
     Spec {
         seconds: 1.0,
         ..spec(Group::Headline, "headline", "puts, gets and memory of one member and of three")
@@ -81,6 +82,7 @@ pub static GROUPS: [Spec; 20] = [
         seconds: 3.0,
         ..spec(Group::Maintenance, "maintenance", "a steady load during growth and maintenance")
     },
+    spec(Group::Operations, "operations", "restores, defragmentations and other long operations"),
     spec(Group::Kubernetes, "kubernetes", "5,000 nodes and 150,000 pods, as synthetic objects"),
     Spec {
         rounds: 5,

@@ -6,6 +6,7 @@
 
 pub mod calls;
 pub mod client;
+pub mod cost;
 pub mod fill;
 pub mod histogram;
 pub mod meter;

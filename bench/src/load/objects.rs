@@ -93,3 +93,18 @@ pub fn object(pattern: &[u8], seed: u64) -> Bytes {
     }
     object.into()
 }
+
+/// A value that compresses about as JSON does, and shares only its words with others. Each `seed` gives another one.
+pub fn json_like(size_bytes: usize, seed: u64) -> Bytes {
+    const CHOICES: usize = 12;
+    let words: Vec<&str> = WORDS.split(' ').take(CHOICES).collect();
+    let mut random = Rng::new(seed);
+    let mut value = Vec::new();
+    while value.len() < size_bytes {
+        let [a, b, c, d] = [(); 4].map(|()| random.pick(&words));
+        let id = random.next() as u16;
+        value.extend(format!(r#"{{"{a}":"{b}","{c}":"{d}","id":"{id:04x}"}},"#).bytes());
+    }
+    value.truncate(size_bytes);
+    value.into()
+}

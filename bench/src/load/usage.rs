@@ -12,6 +12,9 @@ use crate::error::Failure;
 
 /// The unit of processor time in `/proc`.
 const TICKS_PER_SECOND: u64 = 100;
+/// Positions in `/proc/PID/stat`, after the name.
+const USER_TIME_FIELD: usize = 11;
+const CHILDREN_USER_TIME_FIELD: usize = 13;
 /// Time between two samples of [`PeakMemory`].
 const SAMPLE: Duration = Duration::from_millis(20);
 
@@ -34,9 +37,19 @@ pub fn allow_connections(count: usize) -> Result<(), Failure> {
 
 /// Processor time a process has used, all threads, user and system.
 pub fn cpu(pid: u32) -> Option<Duration> {
+    cpu_at(pid, USER_TIME_FIELD)
+}
+
+/// Processor time of the children of this process that it has waited for.
+pub fn cpu_of_ended_children() -> Option<Duration> {
+    cpu_at(std::process::id(), CHILDREN_USER_TIME_FIELD)
+}
+
+/// The sum of a user time in `/proc/PID/stat`, and of the system time that follows it.
+fn cpu_at(pid: u32, field: usize) -> Option<Duration> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name, in parentheses, may itself hold spaces and parentheses.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(field);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(Duration::from_millis((user + system) * 1_000 / TICKS_PER_SECOND))

@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::{Disturbed, Failure};
+use crate::load::cost::Cost;
 use crate::load::meter::Outcome;
 use crate::load::paced::Latencies;
 use crate::load::usage;
@@ -105,6 +106,12 @@ impl Figures {
         self.amount(name, time.as_secs_f64() * 1e3, "ms");
     }
 
+    /// Records the time of an operation, and its processor time under [`cpu_of`] the name.
+    pub fn cost(&mut self, name: &str, cost: Cost) {
+        self.time(name, cost.time);
+        self.time(&cpu_of(name), cost.cpu);
+    }
+
     /// Records a size.
     pub fn size(&mut self, name: &str, bytes: u64) {
         self.amount(name, bytes as f64 / MIB, "MiB");
@@ -142,6 +149,11 @@ impl Figures {
         }
         self.failure.clone()
     }
+}
+
+/// The name of the processor time of an operation.
+pub fn cpu_of(operation: &str) -> String {
+    format!("{operation}: CPU")
 }
 
 /// The median of a figure. If a round failed before it had the figure, the result is that failure: a

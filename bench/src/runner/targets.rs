@@ -9,9 +9,10 @@ use kvorum_bench_cli::options::Options;
 
 use self::Limit::{AtLeast, AtMost, Below, Works};
 use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
+use crate::report::figures::cpu_of;
 use crate::scenarios::{
     beyond_memory, catchup, ceiling, churn, control_plane, count, failover, headline, kubernetes,
-    lists, maintenance, million, one_client, single, sled, sleeps, throughput, window,
+    lists, maintenance, million, one_client, operations, single, sled, sleeps, throughput, window,
 };
 use crate::servers::counter::INSTRUCTIONS;
 
@@ -75,6 +76,12 @@ pub fn of(group: Group, options: &Options) -> Vec<Target> {
             for row in sleeps::ROWS.iter().filter(|row| options.selects_row(row.name)) {
                 targets.push(Target::new(&row.figure(), Amount, Below(row.sleeps_max)));
             }
+        }
+        Group::Operations => {
+            let [lists, defragment] = [operations::FIRST_LISTS, operations::DEFRAGMENT]
+                .map(|name| operations::LARGE.operation(name));
+            targets.push(Target::new(&cpu_of(&lists), Amount, AtMost(1.0)));
+            targets.push(Target::new(&defragment, Amount, AtMost(1.0)));
         }
         Group::Maintenance => {
             for name in maintenance::PHASES.iter().flat_map(|phase| phase.figures()) {

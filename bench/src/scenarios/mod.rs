@@ -17,6 +17,7 @@ pub mod lists;
 pub mod maintenance;
 pub mod million;
 pub mod one_client;
+pub mod operations;
 pub mod physical;
 pub mod plan;
 pub mod single;
@@ -73,6 +74,7 @@ pub async fn measure(
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::measure(plan, side, figures).await,
         Group::Maintenance => maintenance::measure(plan, side, figures).await,
+        Group::Operations => operations::measure(plan, side, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
         Group::ControlPlane => control_plane::measure(plan, side, figures).await,
         // The compaction takes long, and no limit depends on it.

@@ -1,0 +1,55 @@
+//! The time and the processor time of one long operation, with what the servers do for it afterwards.
+
+use std::time::{Duration, Instant};
+
+use crate::error::Failure;
+use crate::load::calls::WORK_TIMEOUT;
+use crate::load::usage;
+
+/// Servers are quiet if they use at most [`QUIET_CPU`] in this time. It is longer than the interval at which they
+/// write their databases.
+const QUIET_TIME: Duration = Duration::from_millis(1_200);
+const QUIET_CPU: Duration = Duration::from_millis(50);
+
+pub struct Cost {
+    pub time: Duration,
+    /// Of the servers, and of the programs that the operation has run.
+    pub cpu: Duration,
+}
+
+/// Runs `operation` when the servers with these `pids` are quiet, and waits until they are quiet again.
+pub async fn of<T>(
+    pids: &[u32],
+    operation: impl Future<Output = Result<T, Failure>>,
+) -> Result<Cost, Failure> {
+    cpu_when_quiet(pids).await?;
+    let before = cpu(pids)?;
+    let begun = Instant::now();
+    operation.await?;
+    let time = begun.elapsed();
+    Ok(Cost { time, cpu: cpu_when_quiet(pids).await? - before })
+}
+
+/// The processor time up to the beginning of the next quiet period.
+async fn cpu_when_quiet(pids: &[u32]) -> Result<Duration, Failure> {
+    let deadline = Instant::now() + WORK_TIMEOUT;
+    let mut before = cpu(pids)?;
+    if pids.is_empty() {
+        return Ok(before);
+    }
+    while Instant::now() < deadline {
+        tokio::time::sleep(QUIET_TIME).await;
+        let after = cpu(pids)?;
+        if after - before <= QUIET_CPU {
+            return Ok(before);
+        }
+        before = after;
+    }
+    Err(format!("the server is still busy after {WORK_TIMEOUT:?}").into())
+}
+
+fn cpu(pids: &[u32]) -> Result<Duration, Failure> {
+    let of_servers: Option<Duration> = pids.iter().map(|pid| usage::cpu(*pid)).sum();
+    let of_tools = usage::cpu_of_ended_children().ok_or("cannot read /proc/self/stat")?;
+    Ok(of_servers.ok_or("a server has ended")? + of_tools)
+}
