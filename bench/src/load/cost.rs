@@ -22,28 +22,29 @@ pub async fn of<T>(
     pids: &[u32],
     operation: impl Future<Output = Result<T, Failure>>,
 ) -> Result<Cost, Failure> {
-    cpu_when_quiet(pids).await?;
+    let idle = wait_until_quiet(pids).await?;
     let before = cpu(pids)?;
     let begun = Instant::now();
     operation.await?;
     let time = begun.elapsed();
-    Ok(Cost { time, cpu: cpu_when_quiet(pids).await? - before })
+    wait_until_quiet(pids).await?;
+    // The last period can have a little of the work, so only the time of an idle server is subtracted.
+    Ok(Cost { time, cpu: (cpu(pids)? - before).saturating_sub(idle) })
 }
 
-/// The processor time up to the beginning of the next quiet period.
-async fn cpu_when_quiet(pids: &[u32]) -> Result<Duration, Failure> {
-    let deadline = Instant::now() + WORK_TIMEOUT;
-    let mut before = cpu(pids)?;
+/// Returns the processor time in the first quiet period.
+async fn wait_until_quiet(pids: &[u32]) -> Result<Duration, Failure> {
     if pids.is_empty() {
-        return Ok(before);
+        return Ok(Duration::ZERO);
     }
+    let deadline = Instant::now() + WORK_TIMEOUT;
     while Instant::now() < deadline {
+        let before = cpu(pids)?;
         tokio::time::sleep(QUIET_TIME).await;
-        let after = cpu(pids)?;
-        if after - before <= QUIET_CPU {
-            return Ok(before);
+        let used = cpu(pids)? - before;
+        if used <= QUIET_CPU {
+            return Ok(used);
         }
-        before = after;
     }
     Err(format!("the server is still busy after {WORK_TIMEOUT:?}").into())
 }

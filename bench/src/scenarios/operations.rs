@@ -5,7 +5,8 @@
 //!                    ─▶ stop ─▶ defragment offline ─▶ restore
 //! ```
 //!
-//! Keys are written in a random order, as independent writers do. Each side runs its own `etcdctl` and `etcdutl`.
+//! Keys are written in a random order, as independent writers do. A row that names `etcdctl` or `etcdutl`
+//! runs the tool of its own side.
 
 use std::ffi::OsStr;
 use std::process::Command;
@@ -55,9 +56,9 @@ const SMALL: Store =
 pub const LARGE: Store =
     Store { name: "1 KiB", keys: 50_000, value_bytes: 1_024, value: objects::json_like };
 
-pub const FIRST_LISTS: &str = "first lists of a fifth of the namespaces";
-pub const DEFRAGMENT: &str = "etcdctl defrag";
-const LISTED_PART: usize = 5;
+pub const FIRST_LISTS: &str = "first lists of half of the namespaces";
+pub const DEFRAGMENT: &str = "defragmentation";
+const LISTED_PART: usize = 2;
 const HASHES: usize = 3;
 const LARGE_PUTS: usize = 120;
 const LARGE_PUT_CLIENTS: usize = 4;
@@ -100,7 +101,7 @@ async fn of_store(
     let mut record = |name, cost| figures.cost(&store.operation(name), cost);
 
     record(FIRST_LISTS, cost::of(&pids, first_lists(&endpoint, keys)).await?);
-    record("etcdctl endpoint hashkv, three times", cost::of(&pids, hashes(&endpoint)).await?);
+    record("HashKV, three times", cost::of(&pids, hashes(&endpoint)).await?);
     let save = ["--endpoints", &endpoint, "snapshot", "save"];
     record(
         "etcdctl snapshot save",
