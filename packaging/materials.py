@@ -72,6 +72,14 @@ def expression(package):
     return re.sub(r"\s*/\s*", " OR ", package["license"] or "NOASSERTION")
 
 
+def glibc_version(target):
+    """Returns the version of the glibc that is linked. That of a cross compiler can differ from this machine's."""
+    compiler = os.environ.get(f"CARGO_TARGET_{target.upper().replace('-', '_')}_LINKER", "cc")
+    source = "#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"
+    expanded = subprocess.run([compiler, "-E", "-P", "-"], input=source, check=True, stdout=subprocess.PIPE, text=True)
+    return ".".join(expanded.stdout.split()[-2:])
+
+
 def toolchain(target):
     """Returns what the compiler adds to the binary: (name, version, licence, text of the licence)."""
     release = subprocess.run(["rustc", "--version"], check=True, stdout=subprocess.PIPE, text=True).stdout.split()[1]
@@ -83,8 +91,7 @@ def toolchain(target):
                      "add its path to LGPL_FILES in packaging/materials.py")
         notice = ("Copyright (C) Free Software Foundation, Inc.\nSource: https://sourceware.org/glibc/\n"
                   "To link kvorum with another glibc, run packaging/release.sh in kvorum's source.")
-        release = os.confstr("CS_GNU_LIBC_VERSION").split()[1]
-        yield "glibc", release, "LGPL-2.1-or-later", f"{notice}\n\n{lgpl.read_text().rstrip()}"
+        yield "glibc", glibc_version(target), "LGPL-2.1-or-later", f"{notice}\n\n{lgpl.read_text().rstrip()}"
 
 
 def bill(target, version, crates, described):

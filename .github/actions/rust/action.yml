@@ -11,8 +11,8 @@ runs:
   steps:
     - shell: bash
       env:
-        # One version for all systems, so that everybody can build the same bytes, and a new lint
-        # does not make a pull request fail.
+        # One version for all systems, so that everybody with the same C compiler and glibc can build the same
+        # bytes, and a new lint does not make a pull request fail.
         RUST_VERSION: "1.95.0"
         TARGET: ${{ inputs.target }}
       run: |
