@@ -82,7 +82,7 @@ struct State {
 }
 
 impl Spares {
-    /// Starts the thread. `found` has the number and path of each spare of an earlier process. Up to `SPARES_MAX` of
+    /// Starts the thread. `found` has the number and path of each spare of an earlier process. Up to [`spares_max`] of
     /// the full size are reused, and the others are removed. `retired` are segments that still have to be recycled.
     pub(super) fn start(
         dir: Arc<Directory>,
@@ -92,9 +92,10 @@ impl Spares {
     ) -> Result<Spares, LogError> {
         let next_number = found.iter().map(|(number, _)| number + 1).max().unwrap_or(1);
         let mut ready = Vec::new();
+        let spares_max = spares_max(&dir, segment_bytes);
         for (_, path) in found {
             let right_size = fs::metadata(&path).is_ok_and(|m| m.len() == segment_bytes);
-            if right_size && ready.len() < SPARES_MAX {
+            if right_size && ready.len() < spares_max {
                 ready.push(path);
             } else {
                 remove_unused(&path);
@@ -161,6 +162,17 @@ impl Drop for Spares {
             let _ = thread.join();
         }
     }
+}
+
+/// How many ready files are kept on this disk.
+fn spares_max(dir: &Directory, segment_bytes: u64) -> usize {
+    let is_ample = has_free_space(dir, segment_bytes.saturating_mul(AMPLE_SEGMENTS));
+    if is_ample { SPARES_MAX } else { SPARES_MAX_ON_SMALL_DISK }
+}
+
+/// A disk that reports no size counts as having the space.
+fn has_free_space(dir: &Directory, bytes: u64) -> bool {
+    DiskSpace::of(dir.path()).is_none_or(|space| space.free_bytes >= bytes)
 }
 
 /// A spare is begun when the current segment is half full, and should be complete at seven eighths.
@@ -241,11 +253,7 @@ impl SparesState {
     fn recycle(&self, segments: Vec<PathBuf>) -> Result<(), LogError> {
         let mut renamed = Vec::new();
         let mut to_free = Vec::new();
-        let spares_max = if self.has_free_segments(AMPLE_SEGMENTS) {
-            SPARES_MAX
-        } else {
-            SPARES_MAX_ON_SMALL_DISK
-        };
+        let spares_max = spares_max(&self.dir, self.segment_bytes);
         for segment in segments {
             let metadata = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
             // The segment gets a number for its new name only if it is kept as a spare.
@@ -306,7 +314,7 @@ impl SparesState {
     fn write_zeros(&self, path: &Path, bytes: u64) -> Result<bool, LogError> {
         let failed = |e| LogError::io("write", path, e);
         // The writer, the checkpoint and clients need the remaining space more than a spare does.
-        if !self.has_free_segments(FREE_SEGMENTS_MIN) {
+        if !has_free_space(&self.dir, self.segment_bytes.saturating_mul(FREE_SEGMENTS_MIN)) {
             return Err(failed(io::ErrorKind::StorageFull.into()));
         }
         let mut file: File = self.dir.create(path)?;
@@ -325,12 +333,6 @@ impl SparesState {
             self.dir.sync_file(&file, path)?;
         }
         Ok(true)
-    }
-
-    /// Whether the disk has room for so many more segments, as far as is known.
-    fn has_free_segments(&self, count: u64) -> bool {
-        let bytes = self.segment_bytes.saturating_mul(count);
-        DiskSpace::of(self.dir.path()).is_none_or(|space| space.free_bytes >= bytes)
     }
 
     /// Pauses while the zeros are ahead of the log. Without syncs, they cannot delay it.
@@ -355,6 +357,14 @@ mod tests {
     #[test]
     fn a_spare_is_due_between_half_and_seven_eighths_of_the_segment() {
         assert_eq!([0, 32, 44, 56].map(|used| due_percent(used, 64)), [0, 0, 50, 100]);
+    }
+
+    #[test]
+    fn a_disk_with_little_free_space_keeps_fewer_spares() {
+        let path = tempfile::tempdir().unwrap();
+        let dir = Directory::open(path.path(), true).unwrap();
+        let free_bytes = DiskSpace::of(path.path()).unwrap().free_bytes;
+        assert_eq!([1, free_bytes].map(|segment_bytes| spares_max(&dir, segment_bytes)), [4, 2]);
     }
 
     #[test]
