@@ -45,6 +45,11 @@ impl DiskSpace {
         DiskSpace::reported(&rustix::fs::statvfs(path).ok()?)
     }
 
+    /// Like [`DiskSpace::of`], for an open file.
+    pub(crate) fn of_file(file: &fs::File) -> Option<DiskSpace> {
+        DiskSpace::reported(&rustix::fs::fstatvfs(file).ok()?)
+    }
+
     fn reported(stat: &StatVfs) -> Option<DiskSpace> {
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         let total_bytes = bytes(stat.f_blocks);

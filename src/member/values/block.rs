@@ -16,9 +16,11 @@ use bytes::{BufMut as _, Bytes};
 use super::DataFile;
 use crate::invariant::Must as _;
 
-/// Maximum size of the content of a new block with several values. Larger blocks compress better, and make reading
+/// Maximum size of the content of a usual block with several values. Larger blocks compress better, and make reading
 /// one value slower: this much takes about as long to decompress as to read from the page cache.
 pub(crate) const CONTENT_BYTES: usize = 4 << 10;
+/// The same for a large block. Similar values take as little as a third of the space in these.
+pub(crate) const LARGE_CONTENT_BYTES: usize = 32 << 10;
 /// Size of the header.
 pub(crate) const HEADER_BYTES: usize = 8;
 const COMPRESSED: u32 = 1 << 31;

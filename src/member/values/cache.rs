@@ -44,7 +44,7 @@ const WORDS_MAX: usize = 1 << 20;
 /// Nobody may want most of their versions.
 const BLOCKS_PART_MAX: u64 = 4;
 const BLOCKS_BYTES_MAX: u64 = 64 << 20;
-/// The cache is used for a block only if a read wants at most this fraction (a quarter) of it. For more, keeping the
+/// The cache takes a block only if a read wants at most this fraction (a quarter) of it. For more, keeping the
 /// block costs more than it saves.
 const WANTED_PART_MAX: usize = 4;
 
@@ -134,14 +134,11 @@ impl ReadCache {
     /// The content of the block of these places, if the cache has it or takes it now.
     fn block(&self, wanted: &[Wanted]) -> Result<Option<Bytes>, ReadError> {
         let first = place::first_of(wanted);
-        let wanted_bytes: usize = wanted.iter().map(|(_, place)| place.len()).sum();
-        if wanted_bytes > first.read_bytes() / WANTED_PART_MAX {
-            return Ok(None);
-        }
         let Some(block) = first.block() else { return Ok(None) };
         let cached = self.get(&block);
         // A list that is repeated needs only its versions, which `offer` keeps.
         let is_taken = cached.is_none()
+            && is_small_part(wanted)
             && self.blocks_bytes.load(Ordering::Relaxed) < self.blocks_bytes_max
             && !self.was_read(first.location)
             && self.note_read(block.location);
@@ -196,6 +193,12 @@ impl ReadCache {
         let bits = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
         (read.get((hash >> 32) as usize % self.words).must("the filter has all its words"), bits)
     }
+}
+
+/// Whether these places of one block are so little of it that the cache should keep the block.
+fn is_small_part(wanted: &[Wanted]) -> bool {
+    let wanted_bytes: usize = wanted.iter().map(|(_, place)| place.len()).sum();
+    wanted.iter().any(|(_, place)| wanted_bytes <= place.read_bytes() / WANTED_PART_MAX)
 }
 
 impl fmt::Debug for ReadCache {

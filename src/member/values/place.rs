@@ -163,12 +163,15 @@ impl Place {
         self.location.within().is_some()
     }
 
-    /// About how many bytes a read of it alone processes. The size of a block's content is only stored in the block.
+    /// About how many bytes a read of it alone processes. Only its offset shows that a block is large, so the first
+    /// versions of such a block count too little.
     pub(super) fn read_bytes(&self) -> usize {
-        if !self.is_compressed() {
-            return self.len();
-        }
-        self.len().max(block::CONTENT_BYTES).max(2 * self.location.stored_len())
+        let block_bytes = match self.location.within() {
+            None => 0,
+            Some(within) if within < block::CONTENT_BYTES => block::CONTENT_BYTES,
+            Some(_) => block::LARGE_CONTENT_BYTES,
+        };
+        self.len().max(block_bytes)
     }
 
     /// The place of its whole block, if that is compressed. [`Place::read_block`] reads it.

@@ -166,12 +166,15 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
         assert!(read.into_iter().eq(wanted.into_iter().flat_map(|(block, n)| value(block, n))));
         Ok::<_, ReadError>(cache.size_bytes() as usize / 32_000)
     };
-    assert!(kv((0, 1)).read_bytes() >= block::CONTENT_BYTES, "it is decompressed with its block");
+    assert!(
+        !is_short_read(9, 9 * kv((0, 5)).read_bytes()),
+        "they would be decompressed one by one"
+    );
     let cache = ReadCache::new(1 << 30);
     assert_eq!([1..30, 2..30].map(|most| list(&cache, most).unwrap()), [0, 0]);
-    assert_eq!([2..3, 3..4].map(|few| list(&cache, few).unwrap()), [0, BLOCKS]);
+    assert_eq!([5..7, 7..8].map(|few| list(&cache, few).unwrap()), [0, BLOCKS]);
     disk.lock().fill(0);
-    assert_eq!([4..5, 5..6].map(|others| list(&cache, others).unwrap()), [BLOCKS; 2]);
+    assert_eq!([4..5, 5..32].map(|others| list(&cache, others).unwrap()), [BLOCKS; 2]);
     cache.free_unread();
     assert_eq!(cache.size_bytes(), 0);
     for _ in 0..2 {

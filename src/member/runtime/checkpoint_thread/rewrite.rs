@@ -403,8 +403,8 @@ impl CheckpointThread {
         Ok(is_complete)
     }
 
-    /// The pace of the next step. Pauses and small syncs protect writes, so a defragmentation needs neither until a
-    /// client writes.
+    /// The pace of the next step. Pauses and small syncs keep the disk free for writes, so a defragmentation needs
+    /// neither until a client writes. It still yields the processor to reads.
     pub(super) fn pace_of(&self, rewrite: &Rewrite) -> Pace {
         let is_awaited = !rewrite.callers.is_empty();
         if is_awaited && self.shared.published.committed() == rewrite.committed {

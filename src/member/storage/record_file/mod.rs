@@ -13,6 +13,7 @@
 //! without reading its last block, so a checksum cannot continue the previous one, and all records
 //! belong to one table.
 
+mod cursor;
 pub(super) mod salvage;
 
 use std::fmt::Display;
@@ -25,8 +26,10 @@ use std::thread::{self, JoinHandle};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
+use self::cursor::Cursor;
 use super::failpoint::{self, Operation};
 use crate::invariant::Must as _;
+use crate::os::disk_space::DiskSpace;
 use crate::os::files;
 use crate::os::large_file::ShortSteps;
 use crate::values::{DataFile, Location, block};
@@ -40,13 +43,29 @@ const RECORD_HEADER_BYTES: usize = 6;
 /// Blocks are written together up to this size, because a system call takes longer than the compression of a block.
 const WRITE_BYTES: usize = 64 << 10;
 
+/// Blocks are small only while the free disk space is at least this multiple of the file's length. So they cost at most
+/// about a tenth of the free space, and a copy of a file fits wherever one with large blocks would fit well.
+const FREE_TIMES_LEN_MIN: u64 = 8;
+
 /// What distinguishes the record files of a checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kind {
     /// The name in the checkpoint's directory.
     pub(super) name: &'static str,
-    /// Maximum size of the content of a new block with more than one record.
-    pub(super) block_bytes: usize,
+    /// Whether single records are read, which is faster from small blocks.
+    pub(super) has_single_reads: bool,
+}
+
+impl Kind {
+    /// Maximum size of the content of a block with several records, in a file of this length.
+    fn block_bytes(self, len: u64, free_bytes: Option<u64>) -> usize {
+        let has_room = free_bytes.is_none_or(|free_bytes| free_bytes / FREE_TIMES_LEN_MIN >= len);
+        if self.has_single_reads && has_room {
+            block::CONTENT_BYTES
+        } else {
+            block::LARGE_CONTENT_BYTES
+        }
+    }
 }
 
 /// Where record files are: on disk, or on the simulated disk of a test.
@@ -89,6 +108,8 @@ pub(super) struct RecordFile {
     pub(super) syncs_in_background: bool,
     syncing: Syncing,
     compresses: bool,
+    /// The result of [`Kind::block_bytes`] for the current step of the write.
+    block_bytes: usize,
     buffers: Buffers,
 }
 
@@ -180,6 +201,7 @@ impl RecordFile {
             syncs_in_background: false,
             syncing: Syncing(None),
             compresses,
+            block_bytes: kind.block_bytes(len, None),
             buffers: Buffers::default(),
         }
     }
@@ -211,7 +233,13 @@ impl RecordFile {
     /// Begins to add records. Removes what a failed attempt has left beyond the length.
     pub(super) fn begin_append(&mut self) -> io::Result<()> {
         self.appended = 0;
+        self.choose_block_bytes();
         self.file.set_len(self.len - self.buffers.unwritten.len() as u64)
+    }
+
+    fn choose_block_bytes(&mut self) {
+        let space = self.file.on_disk().and_then(DiskSpace::of_file);
+        self.block_bytes = self.kind.block_bytes(self.len, space.map(|space| space.free_bytes));
     }
 
     /// Adds a record whose value has these parts. If it does not fit into the current block, ends
@@ -222,7 +250,7 @@ impl RecordFile {
         let too_long = |_| io::Error::other(block::TOO_LONG);
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         let value_len = u32::try_from(value_len).map_err(too_long)?;
-        let block_bytes = self.kind.block_bytes;
+        let block_bytes = self.block_bytes;
         let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + block_bytes;
         let ended = if is_full { self.end_block()? } else { None };
         if self.buffers.pending.is_empty() {
@@ -274,6 +302,7 @@ impl RecordFile {
         }
         if ends_step {
             self.end_step()?;
+            self.choose_block_bytes();
         }
         let content = self.buffers.keep(plain);
         Ok(Some(Block { offset, stored_bytes, is_compressed, content }))
@@ -283,6 +312,7 @@ impl RecordFile {
     fn end_step(&mut self) -> io::Result<()> {
         if self.syncs_in_background {
             self.syncing.wait()?;
+            failpoint::reach(Operation::Sync)?;
             let file = Arc::clone(&self.file);
             let thread = thread::Builder::new().name("kvorum-sync".to_owned());
             if let Ok(thread) = thread.spawn(move || file.sync_data()) {
@@ -303,23 +333,17 @@ impl RecordFile {
         Ok(())
     }
 
-    /// Reads and checks the block at this offset.
-    pub(super) fn block(&self, offset: u64) -> io::Result<Block> {
-        let stored = self.stored(offset)?;
-        let content = block::decode(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
-        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
-        Ok(Block { offset, stored_bytes, is_compressed: block::is_compressed(&stored), content })
-    }
-
-    /// Checks the block at this offset without decompressing it. Returns the offset of the next one.
-    pub(super) fn verify(&self, offset: u64) -> io::Result<u64> {
-        let stored = self.stored(offset)?;
-        block::payload(offset, &stored).ok_or_else(|| self.invalid_block(offset))?;
-        Ok(offset + stored.len() as u64)
-    }
-
-    fn stored(&self, offset: u64) -> io::Result<Bytes> {
-        block::read(&*self.file, offset, self.len)?.ok_or_else(|| self.invalid_block(offset))
+    /// Checks the blocks that begin in this range, without decompressing them. Returns the offset of the next block, or
+    /// that of a damaged one with its error.
+    pub(super) fn verify(&self, range: Range<u64>) -> Result<u64, (u64, io::Error)> {
+        let mut cursor = Cursor::new(self, range.start);
+        while let at = cursor.offset()
+            && at < range.end
+        {
+            let stored = cursor.next_stored().map_err(|error| (at, error))?;
+            block::payload(at, &stored).ok_or_else(|| (at, self.invalid_block(at)))?;
+        }
+        Ok(cursor.offset())
     }
 
     fn invalid_block(&self, offset: u64) -> io::Error {
@@ -332,9 +356,13 @@ impl RecordFile {
         count: u64,
         visit: &mut VisitRecord<'_>,
     ) -> io::Result<ControlFlow<()>> {
-        let (mut at, mut seen) = (FILE_HEADER_BYTES, 0);
-        while at < self.len {
-            let block = self.block(at)?;
+        let mut cursor = Cursor::new(self, FILE_HEADER_BYTES);
+        let mut seen = 0;
+        while let at = cursor.offset()
+            && at < self.len
+        {
+            let block = Block::decode(at, &cursor.next_stored()?);
+            let block = block.ok_or_else(|| self.invalid_block(at))?;
             let mut end = 0;
             for (key, value) in block.records() {
                 (seen, end) = (seen + 1, value.end);
@@ -348,7 +376,6 @@ impl RecordFile {
                     format_args!("invalid record in block at byte {at}"),
                 ));
             }
-            at = block.end();
         }
         if seen != count {
             return Err(damaged(
@@ -370,6 +397,13 @@ fn write_before(file: &dyn DataFile, blocks: &[u8], end: u64) -> io::Result<()> 
 }
 
 impl Block {
+    /// Checks and decompresses the block that was read at `offset`; `None` if it is damaged.
+    fn decode(offset: u64, stored: &Bytes) -> Option<Block> {
+        let stored_bytes = stored.len().try_into().ok()?;
+        let content = block::decode(offset, stored)?;
+        Some(Block { offset, stored_bytes, is_compressed: block::is_compressed(stored), content })
+    }
+
     /// The offset of the next block.
     pub(super) fn end(&self) -> u64 {
         self.offset + u64::from(self.stored_bytes)
@@ -407,12 +441,30 @@ impl Block {
 mod tests {
     use super::*;
 
+    const KIND: Kind = Kind { name: "file", has_single_reads: true };
+
+    /// The number of records of 1,000 bytes in the next block.
+    fn records_in_next_block(file: &mut RecordFile) -> usize {
+        file.begin_append().unwrap();
+        let block = (0..100).find_map(|_| file.push(b"key", &[&[7; 1000]]).unwrap());
+        file.flush().unwrap();
+        block.unwrap().records().count()
+    }
+
+    #[test]
+    fn blocks_are_large_if_the_file_is_large_for_its_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = RecordFile::create(directory.path(), KIND, true).unwrap();
+        assert_eq!(records_in_next_block(&mut file), 4);
+        // The file gets a hole, which takes no space.
+        file.len = DiskSpace::of(directory.path()).unwrap().free_bytes / 2;
+        assert_eq!(records_in_next_block(&mut file), 32);
+    }
+
     #[test]
     fn an_append_reuses_the_memory_of_its_blocks_and_then_frees_it() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file =
-            RecordFile::create(directory.path(), Kind { name: "file", block_bytes: 4096 }, true)
-                .unwrap();
+        let mut file = RecordFile::create(directory.path(), KIND, true).unwrap();
         let large = vec![7; 1 << 20];
         file.push(b"a", &[&large]).unwrap();
         let first = file.push(b"b", &[&large]).unwrap().unwrap();

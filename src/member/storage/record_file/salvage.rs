@@ -26,10 +26,7 @@ pub(in crate::storage) fn blocks(file: &File) -> impl Iterator<Item = (Block, bo
 }
 
 fn block_at(file: &File, offset: u64, len: u64) -> Option<Block> {
-    let stored = block::read(file, offset, len).ok()??;
-    let (stored_bytes, is_compressed) =
-        (stored.len().try_into().ok()?, block::is_compressed(&stored));
-    Some(Block { offset, stored_bytes, is_compressed, content: block::decode(offset, &stored)? })
+    Block::decode(offset, &block::read(file, offset, len).ok()??)
 }
 
 /// The first intact block after `from`. A checksum covers the offset of its block, so a copy of a block

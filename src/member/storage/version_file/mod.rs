@@ -46,14 +46,13 @@ use super::{Order, Pace, Placed, VERSION_FLAGS_BYTES, VersionValue, Visit, Visit
 use crate::invariant::Must as _;
 use crate::os::files;
 use crate::os::large_file::ShortSteps;
-use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, block, bytes_in_run};
+use crate::values::{KvFile, Location, Place, RUN_BYTES, ReadError, bytes_in_run};
 
 /// The names of the version file and of its index in the checkpoint's directory.
 const FILE: &str = "frozen";
 pub(super) const INDEX: &str = "index";
-const FILE_KIND: Kind = Kind { name: FILE, block_bytes: block::CONTENT_BYTES };
-/// The index is only read as a whole, so its blocks can be large.
-const INDEX_KIND: Kind = Kind { name: INDEX, block_bytes: 32 << 10 };
+const FILE_KIND: Kind = Kind { name: FILE, has_single_reads: true };
+const INDEX_KIND: Kind = Kind { name: INDEX, has_single_reads: false };
 /// An empty file, which says that a read of the version file has failed.
 const MARKER: &str = "read-error";
 /// The number of the field `value` in `mvccpb.KeyValue`.
@@ -399,11 +398,8 @@ impl VersionFile {
 
     /// Checks the blocks that begin in this range. Returns the offset of the next one, or reports the
     /// damage to the reader.
-    fn verify(&self, Range { start: mut at, end }: Range<u64>) -> Option<u64> {
-        while at < end {
-            at = self.data.verify(at).map_err(|error| self.reader.failed(at, error)).ok()?;
-        }
-        Some(at)
+    fn verify(&self, range: Range<u64>) -> Option<u64> {
+        self.data.verify(range).map_err(|(at, error)| self.reader.failed(at, error)).ok()
     }
 }
 

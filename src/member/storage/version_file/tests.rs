@@ -86,11 +86,10 @@ fn a_read_of_one_value_decompresses_few_others() {
     assert_eq!(blocks.iter().map(|block| block.len()).max(), Some(4));
 }
 
-/// 0.3.0 wrote blocks of 32 KiB.
 #[test]
 fn a_file_with_large_blocks_is_read_and_extended() {
     let dir = TempDir::new().unwrap();
-    let data = RecordFile::create(dir.path(), Kind { name: FILE, block_bytes: 32 << 10 }, true);
+    let data = RecordFile::create(dir.path(), Kind { name: FILE, has_single_reads: false }, true);
     let index = RecordFile::create(dir.path(), INDEX_KIND, true);
     let mut file = VersionFile::of(dir.path(), data.unwrap(), Some(index.unwrap()));
     assert!(file.extend(&mut numbered(0..450), Order::Revisions, &mut drop).is_ok());
