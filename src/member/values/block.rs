@@ -19,7 +19,7 @@ use crate::invariant::Must as _;
 /// Maximum size of the content of a usual block with several values. Larger blocks compress better, and make reading
 /// one value slower: this much takes about as long to decompress as to read from the page cache.
 pub(crate) const CONTENT_BYTES: usize = 4 << 10;
-/// The same for a large block. Similar values take as little as a third of the space in these.
+/// The same for a large block. Similar values take much less space in these.
 pub(crate) const LARGE_CONTENT_BYTES: usize = 32 << 10;
 /// Size of the header.
 pub(crate) const HEADER_BYTES: usize = 8;
@@ -28,7 +28,7 @@ const COMPRESSED: u32 = 1 << 31;
 /// decompressing a whole block to read one value.
 const SAVED_PART_MIN: usize = 4;
 /// LZ4 cannot shrink data by a larger factor. This limits the memory for an invalid length.
-const RATIO_MAX: usize = 256;
+pub(super) const RATIO_MAX: usize = 256;
 /// Only a request far above the default limit can cause this.
 pub(crate) const TOO_LONG: &str =
     "a record is too long for the value file; lower --max-request-bytes";

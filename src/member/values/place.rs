@@ -68,6 +68,11 @@ impl Location {
         self.offset() + self.stored_len() as u64
     }
 
+    /// Whether a file of this length can have it. Readers allocate its length before they read.
+    pub(crate) fn fits_into(self, file_bytes: u64) -> bool {
+        self.end() <= file_bytes && self.len() / block::RATIO_MAX <= self.stored_len()
+    }
+
     /// Differs between the versions of a file.
     pub(super) fn position(self) -> u64 {
         self.position

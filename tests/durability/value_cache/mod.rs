@@ -149,23 +149,32 @@ async fn a_list_stays_in_memory_from_its_second_time_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_of_different_keys_share_their_compressed_blocks() {
-    const VALUE_BYTES: usize = 500;
+    const VALUE_BYTES: usize = 200;
+    const LISTS: usize = 6;
     let directory = tempfile::tempdir().unwrap();
     let server = cold(directory.path()).await;
-    // One transaction, so that the checkpoint has all values in one block.
-    let success = (0..KEYS).map(|number| op(Request::RequestPut(put(number, VALUE_BYTES))));
-    let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
-    server.engine().txn(txn).await.unwrap();
+    // The lists get their keys in turns, and in transactions, so that each block has values of all lists.
+    let puts: Vec<_> = (0..LISTS * KEYS)
+        .map(|number| {
+            let key = format!("{}/{:02}", number % LISTS, number / LISTS).into();
+            op(Request::RequestPut(PutRequest { key, ..put(0, VALUE_BYTES) }))
+        })
+        .collect();
+    for puts in puts.chunks(puts.len() / 2) {
+        let txn = TxnRequest { success: puts.to_vec(), ..TxnRequest::default() };
+        server.engine().txn(txn).await.unwrap();
+    }
     let written = server.engine().range(all()).await.unwrap().kvs;
     let server = with_cache(server, directory.path()).await;
     let address = server.client_urls()[0].authority().to_owned();
     let mut client = KvClient::new(server.channel());
     let mut cached = Vec::new();
-    for first in [0, 0, 10, 20] {
-        let list = RangeRequest { key: key(first), range_end: key(first + 10), ..all() };
-        assert!(client.range(list).await.unwrap().into_inner().kvs == written[first..first + 10]);
+    for number in [0, 0, 1, 2] {
+        let (key, range_end) = (format!("{number}/").into(), format!("{number}0").into());
+        let listed = client.range(RangeRequest { key, range_end, ..all() }).await.unwrap();
+        assert!(listed.into_inner().kvs == written[number * KEYS..][..KEYS]);
         let bytes = Scrape::of(&address).value("kvorum_read_cache_bytes") as usize;
-        cached.push(bytes / (KEYS * VALUE_BYTES));
+        cached.push(bytes / (LISTS * KEYS * VALUE_BYTES));
     }
     assert_eq!(cached, [0, 0, 1, 1], "a repeated list keeps only its values");
     server.shutdown().await.unwrap();

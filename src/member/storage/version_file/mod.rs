@@ -324,7 +324,7 @@ impl VersionFile {
         let (mut visited, mut last) = (0, Vec::new());
         let scanned = index.scan(self.records, &mut |key, block, value| {
             let location = block.content.get(value.clone()).and_then(<[u8]>::first_chunk);
-            let location = location.map(Location::decode).filter(|at| at.end() <= self.data.len);
+            let location = location.map(Location::decode).filter(|at| at.fits_into(self.data.len));
             let location =
                 location.ok_or_else(|| record_file::damaged(INDEX, "invalid location"))?;
             if visited > 0 && key <= &last[..] {
