@@ -185,7 +185,10 @@ pub(crate) fn decompress<'a>(
     block: &[u8],
     buffer: &'a mut Vec<u8>,
 ) -> Option<&'a [u8]> {
-    let payload = payload(offset, block).filter(|_| is_compressed(block))?;
+    if !is_compressed(block) {
+        return None;
+    }
+    let payload = payload(offset, block)?;
     let (len, compressed) = lz4_flex::block::uncompressed_size(payload).ok()?;
     if len / RATIO_MAX > compressed.len() {
         return None;

@@ -37,7 +37,7 @@ impl Cursor<'_> {
         Ok(self.ahead.split_to(len as usize))
     }
 
-    /// Makes `ahead` at least so long.
+    /// Reads until `ahead` has at least `len` bytes.
     fn read_ahead(&mut self, len: usize) -> io::Result<()> {
         if self.ahead.len() >= len {
             return Ok(());
